@@ -16,6 +16,6 @@ _load_yaml = lru_cache(load_yaml)
 @pytest.fixture
 def cached_yaml(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
-        "etcd_dr.domain.nodes.talos_documents.load_documents", lambda text: deepcopy(_load_documents(text))
+        "etcd_dr.domain.talos.config_documents.load_documents", lambda text: deepcopy(_load_documents(text))
     )
     monkeypatch.setattr("etcd_dr.adapters.talos.node.load_yaml", lambda text: deepcopy(_load_yaml(text)))

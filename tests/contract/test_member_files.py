@@ -12,17 +12,17 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch, SystemClock
-from etcd_dr.adapters.platforms.member_files import ShellMemberFiles
-from etcd_dr.adapters.platforms.shell import LocalShell, NodeSession, Shell, SshShell
+from etcd_dr.adapters.nodes.member_files import ShellMemberFiles
+from etcd_dr.adapters.nodes.shell import LocalShell, NodeSession, Shell, SshShell
 from etcd_dr.adapters.talos.members import TalosNodes
 from etcd_dr.boltdb.single_pages import PeekFailed
 from etcd_dr.config.connections import SshSection, TalosSection
 from etcd_dr.domain.database import StoredVersions
-from etcd_dr.domain.nodes.talos import DATABASE_FILE, FileEntry
 from etcd_dr.domain.protobuf import encode_field
+from etcd_dr.domain.talos.node_state import DATABASE_FILE, FileEntry
 from etcd_dr.errors import Cancelled, EtcdError, NodeError
 from etcd_dr.ports.control_plane import MemberFiles
-from etcd_dr.workflows.nodes.talos_member_files import TalosMemberFiles
+from etcd_dr.workflows.talos.member_files import TalosMemberFiles
 from fakes.bolt_file import BoltFile
 from fakes.member_log import MemberLogFile, put
 from fakes.talos import FakeTalosNode

@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 
 from builders.recovery import wal_header
-from etcd_dr.adapters.platforms.scripts import READ_PART
+from etcd_dr.adapters.nodes.scripts import READ_PART
 from etcd_dr.adapters.programs import ProgramResult
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate

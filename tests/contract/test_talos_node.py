@@ -16,7 +16,8 @@ import pytest
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.talos.members import TalosNodes
 from etcd_dr.config.connections import TalosSection
-from etcd_dr.domain.nodes.talos import (
+from etcd_dr.domain.talos.machine_config import parse_machine_config
+from etcd_dr.domain.talos.node_state import (
     BOOT_ID_FILE,
     DATA_DIRECTORY,
     DATABASE_FILE,
@@ -28,7 +29,6 @@ from etcd_dr.domain.nodes.talos import (
     ServiceReport,
     etcd_quota_bytes,
 )
-from etcd_dr.domain.nodes.talos_config import parse_machine_config
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, MemberTimeout, MemberUnreachable
 from etcd_dr.ports.talos import TalosAdmin
 from fakes.talos import FakeFleet

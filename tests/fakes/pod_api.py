@@ -23,8 +23,8 @@ from kubernetes.client import Configuration
 from websocket import ABNF
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
-from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
 from etcd_dr.adapters.kubernetes.transport import KubernetesLogin
+from etcd_dr.adapters.pods.statefulset import StatefulSetApi
 from fakes.loopback import Http, listening
 from fakes.statefulset import Document, StatefulSetDocuments
 

@@ -7,7 +7,7 @@ from datetime import timedelta
 from typing import Any
 
 from etcd_dr.domain.members.observation import ProbeResult
-from etcd_dr.domain.nodes.statefulset import RECOVERY_GATE, StatefulSet, StatefulSetReport
+from etcd_dr.domain.pods.statefulset import RECOVERY_GATE, StatefulSet, StatefulSetReport
 from fakes.clock import START_TIME
 
 Document = dict[str, Any]

@@ -20,7 +20,8 @@ from urllib.parse import urlsplit
 from etcd_dr.adapters.talos.members import TalosMember, TalosMemberProbe, TalosNodes
 from etcd_dr.domain.cluster import Alarm, Member, MemberStatus
 from etcd_dr.domain.members.observation import NOT_PROBED, Certificate, ClockReading, ProbeResult
-from etcd_dr.domain.nodes.talos import (
+from etcd_dr.domain.talos.maintenance import MaintenanceMachine
+from etcd_dr.domain.talos.node_state import (
     BOOT_ID_FILE,
     DATA_DIRECTORY,
     DATABASE_FILE,
@@ -41,7 +42,6 @@ from etcd_dr.domain.nodes.talos import (
     is_time_synced,
     missing_role,
 )
-from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, MemberTimeout, MemberUnreachable, TlsRefused
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.etcd import SnapshotChunk

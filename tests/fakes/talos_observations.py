@@ -24,7 +24,7 @@ from etcd_dr.domain.members.observation import (
     SigningRequest,
 )
 from etcd_dr.domain.nodes.etcd import DataState
-from etcd_dr.domain.nodes.talos import (
+from etcd_dr.domain.talos.node_state import (
     CLUSTER_MEMBERS,
     MANIFEST_STATUSES,
     STATIC_POD_STATUSES,

@@ -13,6 +13,7 @@ from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, RecoveryMe
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.past_failures import DataFault
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.talos.steps import TalosAwaitMembers, TalosVerifyCluster
 from etcd_dr.errors import EtcdDrError, SnapshotDamaged, VerificationFailed
 from etcd_dr.workflows.recovery.promises import ReportedHash, check_members_agree
 from model.observation import Journal, ModelHarness, data_hash
@@ -235,20 +236,20 @@ def _find_failure(plan: Plan, outcome: Outcome, harness: Harness) -> tuple[str, 
     if outcome.new_members:
         return None
     if not outcome.possible_data:
-        return step_id(steps.AwaitCluster, steps.TalosAwaitMembers), VerificationFailed("no leader was elected")
+        return step_id(steps.AwaitCluster, TalosAwaitMembers), VerificationFailed("no leader was elected")
     machines = _after_replication(outcome).machines
     names = [MACHINE_NAMES.get(endpoint) or harness.cluster.at(endpoint).name for endpoint in _verified_endpoints(plan)]
     hashes = [ReportedHash(name, HashKv(data_hash(name, machines[name]), 1, 1)) for name in names]
     try:
         check_members_agree(hashes, plan)
     except VerificationFailed as error:
-        return step_id(steps.VerifyCluster, steps.TalosVerifyCluster), error
+        return step_id(steps.VerifyCluster, TalosVerifyCluster), error
     return None
 
 
 def _verified_endpoints(plan: Plan) -> tuple[str, ...]:
     return next(
-        step.contact_points for step in plan.steps if isinstance(step, steps.VerifyCluster | steps.TalosVerifyCluster)
+        step.contact_points for step in plan.steps if isinstance(step, steps.VerifyCluster | TalosVerifyCluster)
     )
 
 

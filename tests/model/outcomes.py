@@ -5,8 +5,17 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
+from etcd_dr.domain.kubeadm.steps import CheckMachines, JoinControlPlane, PrepareMachine
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.talos.steps import (
+    TalosApplyConfig,
+    TalosAwaitMembers,
+    TalosBootstrap,
+    TalosCopyData,
+    TalosReboot,
+    TalosWipe,
+)
 from model.talos_order import check_step_order
 from model.truth import ADDRESSES, Backup, Data, Machine, Process, World, majority
 
@@ -29,10 +38,10 @@ class Outcome:
 
 def run(plan: Plan, world: World, backups: Mapping[str, Backup]) -> Outcome:
     stopped = _nodes(plan, steps.StopEtcd)
-    started = _nodes(plan, steps.StartEtcd, steps.TalosReboot)
-    awaited = {MACHINE_NAMES[n] for step in plan.steps if isinstance(step, steps.TalosAwaitMembers) for n in step.nodes}
-    joined = _nodes(plan, steps.JoinControlPlane)
-    placed = _nodes(plan, steps.PlaceData, steps.TalosBootstrap)
+    started = _nodes(plan, steps.StartEtcd, TalosReboot)
+    awaited = {MACHINE_NAMES[n] for step in plan.steps if isinstance(step, TalosAwaitMembers) for n in step.nodes}
+    joined = _nodes(plan, JoinControlPlane)
+    placed = _nodes(plan, steps.PlaceData, TalosBootstrap)
     if placed or world.serving_data is not None:  # A Talos node joins automatically.
         joined |= awaited - started
     used = (stopped | started | joined | placed) - world.spares
@@ -71,31 +80,31 @@ def run(plan: Plan, world: World, backups: Mapping[str, Backup]) -> Outcome:
 
 def _check_wipes(plan: Plan, world: World, receivers: frozenset[str]) -> None:
     """Check that Talos' new members start empty, and that each wipe is announced and follows a copy of the data."""
-    wiped = _nodes(plan, steps.TalosWipe)
+    wiped = _nodes(plan, TalosWipe)
     with_data = {name for name, machine in world.machines.items() if machine.log is not None}
     announced = {MACHINE_NAMES[effect.node] for effect in plan.chosen.effects if "wipe the" in effect.effect}
     assert receivers & with_data <= wiped, "a new member keeps its old data"
     assert wiped <= receivers & announced, "a wipe is needless or not announced"
-    assert wiped & with_data <= _nodes(plan, steps.TalosCopyData), "data is wiped without a copy"
-    assert _nodes(plan, steps.TalosApplyConfig) == receivers & world.blank_machines
-    if _nodes(plan, steps.TalosBootstrap) and world.serving_data is not None:
+    assert wiped & with_data <= _nodes(plan, TalosCopyData), "data is wiped without a copy"
+    assert _nodes(plan, TalosApplyConfig) == receivers & world.blank_machines
+    if _nodes(plan, TalosBootstrap) and world.serving_data is not None:
         assert wiped == receivers, "an empty node can join the old cluster and keep it alive"
     check_step_order(plan)
 
 
 def _check_blank_machines(plan: Plan, world: World) -> None:
     """Check that kubeadm sets up only blank machines, after they were checked and before etcd is used on them."""
-    founders = _nodes(plan, steps.PrepareMachine)
-    set_up = founders | _nodes(plan, steps.JoinControlPlane)
+    founders = _nodes(plan, PrepareMachine)
+    set_up = founders | _nodes(plan, JoinControlPlane)
     assert set_up <= world.blank_machines, "kubeadm runs on a machine that is in use"
     for kind in (steps.StopEtcd, steps.SetDataAside, steps.PlaceData, steps.StartEtcd):
         assert _nodes(plan, kind) & world.blank_machines <= founders, "the plan needs etcd on a blank machine"
     if not set_up:
         return
 
-    [check] = [step for step in plan.steps if isinstance(step, steps.CheckMachines)]
+    [check] = [step for step in plan.steps if isinstance(step, CheckMachines)]
     assert {machine.node for machine in check.machines} == set_up
-    changes = (steps.RemoveMember, steps.SetDataAside, steps.PlaceData, steps.PrepareMachine, steps.JoinControlPlane)
+    changes = (steps.RemoveMember, steps.SetDataAside, steps.PlaceData, PrepareMachine, JoinControlPlane)
     assert all(check.phase < step.phase for step in plan.steps if isinstance(step, changes))
     others = [name for name, machine in world.machines.items() if machine.is_accessible and not machine.is_blank]
     if founders:
@@ -111,12 +120,12 @@ def _check_join_keeps_quorum(plan: Plan, world: World) -> None:
         assert sum(voters.values()) >= majority(len(voters)), f"there is no quorum before {step.id}"
         if isinstance(step, steps.RemoveMemberStep):
             was_running = voters.pop(step.member, False)
-            assert not was_running or step.member in _nodes(plan, steps.TalosWipe), "a running member is removed"
-        elif isinstance(step, steps.TalosWipe | steps.TalosApplyConfig):
+            assert not was_running or step.member in _nodes(plan, TalosWipe), "a running member is removed"
+        elif isinstance(step, TalosWipe | TalosApplyConfig):
             assert MACHINE_NAMES[step.node] not in voters, "an empty node starts while its old member is still listed"
-        elif isinstance(step, steps.TalosAwaitMembers):
+        elif isinstance(step, TalosAwaitMembers):
             voters |= {MACHINE_NAMES[node]: True for node in step.nodes}
-        elif isinstance(step, steps.JoinControlPlane):
+        elif isinstance(step, JoinControlPlane):
             assert step.node not in voters, "a blank machine joins while its old member is still listed"
             voters[step.node] = True
 

@@ -18,18 +18,18 @@ from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.scratch import MemoryScratch
 from etcd_dr.adapters.talos.machine_configs import MachineConfigs
 from etcd_dr.domain.cluster import Member
-from etcd_dr.domain.nodes import talos
 from etcd_dr.domain.recovery.assessment import UserDeclaration
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, PlanOptions
+from etcd_dr.domain.talos import node_state as talos
 from etcd_dr.workflows.companions import CompanionRequest
 from etcd_dr.workflows.journal.store import StoreJournal
 from etcd_dr.workflows.recovery.past_recoveries import JournalSource
 from etcd_dr.workflows.recovery.plan import AssessPorts, PlanAuthor, assess_cluster
-from etcd_dr.workflows.recovery.talos_config_files import parse_user_config
-from etcd_dr.workflows.recovery.talos_member_data import read_talos_data
-from etcd_dr.workflows.recovery.talos_steps import ReadOnlyTalosControlPlane
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
+from etcd_dr.workflows.talos.config_files import parse_user_config
+from etcd_dr.workflows.talos.member_data import read_talos_data
+from etcd_dr.workflows.talos.node_steps import ReadOnlyTalosControlPlane
 from fakes.clock import START_TIME, FakeClock
 from fakes.encrypted_values import encrypt_value
 from fakes.etcd_database import EtcdDatabase

@@ -4,28 +4,45 @@ from __future__ import annotations
 
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.talos.steps import (
+    TalosApplyConfig,
+    TalosAwaitMembers,
+    TalosAwaitReady,
+    TalosBootstrap,
+    TalosCheckConfig,
+    TalosCompactHistory,
+    TalosCompareConfigs,
+    TalosCopyData,
+    TalosDefragmentMember,
+    TalosDisarmAlarms,
+    TalosPreflight,
+    TalosReboot,
+    TalosRemoveMember,
+    TalosVerifyCluster,
+    TalosWipe,
+)
 
 CHECKS = {
-    steps.TalosPreflight,
-    steps.TalosCheckConfig,
-    steps.TalosCompareConfigs,
+    TalosPreflight,
+    TalosCheckConfig,
+    TalosCompareConfigs,
     steps.FetchSnapshot,
     steps.FetchSurvivor,
     steps.BuildData,
-    steps.TalosCopyData,
+    TalosCopyData,
 }
 """Steps that can fail because of a condition that existed before the recovery."""
-IRREVERSIBLE = {steps.TalosWipe, steps.TalosRemoveMember, steps.TalosBootstrap}
+IRREVERSIBLE = {TalosWipe, TalosRemoveMember, TalosBootstrap}
 OTHERS = {
-    steps.TalosApplyConfig,
+    TalosApplyConfig,
     steps.TakeSnapshot,
-    steps.TalosReboot,
-    steps.TalosAwaitReady,
-    steps.TalosAwaitMembers,
-    steps.TalosCompactHistory,
-    steps.TalosDefragmentMember,
-    steps.TalosDisarmAlarms,
-    steps.TalosVerifyCluster,
+    TalosReboot,
+    TalosAwaitReady,
+    TalosAwaitMembers,
+    TalosCompactHistory,
+    TalosDefragmentMember,
+    TalosDisarmAlarms,
+    TalosVerifyCluster,
 }
 
 
@@ -37,9 +54,9 @@ def check_step_order(plan: Plan) -> None:
 
     assert set(map(type, plan.steps)) <= CHECKS | IRREVERSIBLE | OTHERS, "a step is not classified"
     if changes := phases(*IRREVERSIBLE):
-        assert {steps.TalosPreflight, steps.TalosCompareConfigs} <= set(map(type, plan.steps))
+        assert {TalosPreflight, TalosCompareConfigs} <= set(map(type, plan.steps))
         safety_snapshots = phases(steps.TakeSnapshot)[:-1]
         assert max(phases(*CHECKS) + safety_snapshots) < min(changes), "a check follows an irreversible change"
-    if installations := phases(steps.TalosApplyConfig):
-        assert max(phases(*CHECKS - {steps.TalosCopyData})) < min(installations), "a check follows an installation"
-        assert all(max(installations) < wipe for wipe in phases(steps.TalosWipe)), "an installation follows a wipe"
+    if installations := phases(TalosApplyConfig):
+        assert max(phases(*CHECKS - {TalosCopyData})) < min(installations), "a check follows an installation"
+        assert all(max(installations) < wipe for wipe in phases(TalosWipe)), "an installation follows a wipe"

@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.nodes import talos
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.journal import RecoveryState
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.talos import node_state as talos
 from etcd_dr.errors import EtcdDrError, EtcdError, SnapshotDamaged
 from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
 from model.talos_execution import TalosExecution

@@ -18,7 +18,7 @@ from typing import Any, Literal
 
 import pytest
 
-from etcd_dr.adapters.platforms.shell import LOG_LINES
+from etcd_dr.adapters.nodes.shell import LOG_LINES
 from etcd_dr.adapters.programs import free_ports
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate

@@ -35,17 +35,17 @@ from etcd_dr.adapters.kubernetes.control_plane import KubeApiServer
 from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.adapters.kubernetes.pod_trial import PodTrials
 from etcd_dr.config.connections import EtcdSection
+from etcd_dr.domain.kubeadm.cluster_records import COLLECTIONS, ClusterRecords
+from etcd_dr.domain.kubeadm.endpoint_references import SEARCHED_COLLECTIONS, EndpointChange
+from etcd_dr.domain.kubeadm.webhook_deadlocks import WebhookExemption, predict_deadlocks
 from etcd_dr.domain.objects.stored import read_object
-from etcd_dr.domain.recovery.cluster_records import COLLECTIONS, ClusterRecords
-from etcd_dr.domain.recovery.endpoint_references import SEARCHED_COLLECTIONS, EndpointChange
-from etcd_dr.domain.recovery.webhook_deadlocks import WebhookExemption, predict_deadlocks
 from etcd_dr.domain.stale_state import WEBHOOK_KINDS, fail_open_hint
 from etcd_dr.errors import KubernetesError
 from etcd_dr.hints import hint_commands
 from etcd_dr.wiring.members import connect_etcd
 from etcd_dr.workflows.health.read_webhooks import read_relaxed_webhooks
-from etcd_dr.workflows.recovery.endpoint_step import update_references
-from etcd_dr.workflows.recovery.worker_reports import find_stranded_webhooks
+from etcd_dr.workflows.kubeadm.endpoint_step import update_references
+from etcd_dr.workflows.kubeadm.worker_reports import find_stranded_webhooks
 from fakes.context import fake_context
 from real.kubeadm.machines import wait_for
 from real.peers.kube_apiserver import KubeApiserver

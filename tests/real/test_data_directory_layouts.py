@@ -18,9 +18,9 @@ import pytest
 from builders.recovery import wal_header
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.etcd_settings import READ_CONFIG
-from etcd_dr.adapters.platforms.data_directory import DataDirectory
-from etcd_dr.adapters.platforms.node import ShellNode
-from etcd_dr.adapters.platforms.shell import LocalShell, NodeSession
+from etcd_dr.adapters.nodes.data_directory import DataDirectory
+from etcd_dr.adapters.nodes.node import ShellNode
+from etcd_dr.adapters.nodes.shell import LocalShell, NodeSession
 from etcd_dr.domain.nodes.etcd import LaunchConfig, MissingDisk
 from etcd_dr.errors import NodeDenied, NodeFault
 from fakes.bolt_file import BoltFile, Content

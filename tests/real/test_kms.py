@@ -15,17 +15,17 @@ import pytest
 from kubernetes.client import CoreV1Api
 
 from builders.kubeadm_files import API_SERVER, api_server, kubeadm_node, kubeadm_settings
+from etcd_dr.adapters.kubeadm import kms_client
+from etcd_dr.adapters.kubeadm.kms_plugin import query_plugin
 from etcd_dr.adapters.kubernetes.encryption import read_keys
-from etcd_dr.adapters.platforms import kms_client
-from etcd_dr.adapters.platforms.kms_plugin import query_plugin
-from etcd_dr.adapters.platforms.script_files import load_script
-from etcd_dr.adapters.platforms.shell import LocalShell, NodeSession
-from etcd_dr.domain.recovery.steps import CheckMachines, KubeadmMachine
+from etcd_dr.adapters.nodes.script_files import load_script
+from etcd_dr.adapters.nodes.shell import LocalShell, NodeSession
+from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
 from etcd_dr.errors import CheckFailed, RecoveryError
 from etcd_dr.ports.kubeadm import MachineFile
-from etcd_dr.workflows.recovery.cluster_reader import ClusterReader
-from etcd_dr.workflows.recovery.kms_check import check_kms_plugins
-from etcd_dr.workflows.recovery.kubeadm_access import as_companions, shared_files
+from etcd_dr.workflows.kubeadm.access import as_companions, shared_files
+from etcd_dr.workflows.kubeadm.cluster_reader import ClusterReader
+from etcd_dr.workflows.kubeadm.kms_check import check_kms_plugins
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from etcd_dr.workflows.snapshots.rebuild_check import check_rebuild_files
 from fakes.context import fake_context

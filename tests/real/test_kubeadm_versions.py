@@ -17,14 +17,14 @@ from typing import Any
 import pytest
 import yaml
 
-from etcd_dr.domain.nodes.kubeadm import (
+from etcd_dr.domain.kubeadm.settings import (
     DISCOVERY_FILE,
     PATCHES_DIRECTORY,
     SETTINGS_CONFIG_MAPS,
     KubeadmSettings,
     NodeRegistration,
 )
-from etcd_dr.workflows.recovery.machine_steps import _SKIPPED_INIT_PHASES
+from etcd_dr.workflows.kubeadm.machine_steps import _SKIPPED_INIT_PHASES
 from real.kubeadm.cluster import PATCHES, kubeadm_config
 from real.kubeadm.machines import Machine
 from real.kubeadm.production import api_server_settings, control_plane_files

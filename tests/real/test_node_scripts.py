@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.platforms.script_files import SCRIPTS_DIRECTORY
+from etcd_dr.adapters.nodes.script_files import SCRIPTS_DIRECTORY
 
 pytestmark = pytest.mark.suite("integration")
 

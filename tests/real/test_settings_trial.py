@@ -8,8 +8,8 @@ import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.etcd_settings import EtcdConfigFile, EtcdSettings
-from etcd_dr.adapters.platforms.settings_trial import NextStart, try_settings
-from etcd_dr.adapters.platforms.shell import LocalShell, NodeSession
+from etcd_dr.adapters.nodes.settings_trial import NextStart, try_settings
+from etcd_dr.adapters.nodes.shell import LocalShell, NodeSession
 from fakes.etcd_section import create_authority
 
 pytestmark = [pytest.mark.suite("integration"), pytest.mark.every_etcd]

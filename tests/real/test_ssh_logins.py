@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.platforms.shell import SshShell
+from etcd_dr.adapters.nodes.shell import SshShell
 from etcd_dr.config.connections import SshSection
 from etcd_dr.errors import Cancelled, NodeDenied, NodeFault, NodeUnreachable, ToolMissing
 from real.peers.sshd import Sshd, SshdProgram, make_key

@@ -30,7 +30,7 @@ from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.health.control_plane import TalosObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.members.observation import ClockReading, KubernetesStatus, ProbeResult
-from etcd_dr.domain.nodes.talos import (
+from etcd_dr.domain.talos.node_state import (
     CLUSTER_MEMBERS,
     STATIC_POD_STATUSES,
     STATIC_PODS,

@@ -14,7 +14,7 @@ from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.talos.members import TalosNodes
 from etcd_dr.adapters.talos.node import GrpclibTalosNode
 from etcd_dr.config.connections import TalosSection
-from etcd_dr.domain.nodes.talos import (
+from etcd_dr.domain.talos.node_state import (
     BOOT_ID_FILE,
 )
 from etcd_dr.errors import AccessDenied, EtcdError, MemberTimeout, TlsRefused

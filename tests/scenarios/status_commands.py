@@ -20,9 +20,9 @@ from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.etcd import LaunchConfig
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos import STATIC_PODS, TalosResource
 from etcd_dr.domain.readiness.verdict import Readiness
 from etcd_dr.domain.status import ClusterOverview
+from etcd_dr.domain.talos.node_state import STATIC_PODS, TalosResource
 from etcd_dr.errors import StoreError
 from etcd_dr.wiring.recovery import kit_ports
 from etcd_dr.workflows.health.check_health import HealthMonitor

@@ -12,10 +12,10 @@ from typing import Any
 from builders.environment import FakeEnvironment
 from etcd_dr.adapters.journal import DirectoryJournal, LocalWorkDirectories
 from etcd_dr.adapters.local_files import AtomicFileSink
-from etcd_dr.domain.nodes import talos
-from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts, parse_plan_file
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.stored_steps import Step
+from etcd_dr.domain.talos import node_state as talos
 from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryLimits, RecoveryPorts
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, run_plan
@@ -100,7 +100,7 @@ class TalosRunner:
             recorder = JournalRecorder(self.plan, self.ports.journal, self.ports.context, by=USER)
             yield RecoveryExecution(self.plan, self.ports, workspace, recorder)
 
-    def execute(self, handler: Callable[[Any, RecoveryExecution], StepFacts], step: steps.Step) -> StepFacts:
+    def execute(self, handler: Callable[[Any, RecoveryExecution], StepFacts], step: Step) -> StepFacts:
         with self.execution() as execution:
             return handler(step, execution)
 

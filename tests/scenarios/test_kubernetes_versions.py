@@ -15,18 +15,18 @@ import pytest
 from builders.kubeadm_files import MANIFESTS, as_companions
 from builders.recovery import NODES, RecoveryHarness
 from builders.upgrade import ETCD, NEW, OLD, cluster_objects, manifests, node_object
+from etcd_dr.adapters.kubeadm.manifest import describe_pod
 from etcd_dr.adapters.kubernetes.encryption import read_keys
-from etcd_dr.adapters.platforms.manifest import describe_pod
 from etcd_dr.cli.output import Screen, render_to_string
 from etcd_dr.cli.recovery.pages import plan_page
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
+from etcd_dr.domain.kubeadm.steps import InitControlPlane, SwitchManifests, VerifyVersions
 from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.domain.nodes.expectations import ControlPlaneFacts, Expectations, RebuildProblem
 from etcd_dr.domain.nodes.installation import KUBELET_CONFIG_FILE, UpgradeBackup
 from etcd_dr.domain.nodes.report import NodeReport, UnitState
-from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.journal import RecoveryState
@@ -203,7 +203,7 @@ class TestDataOnly:
         assert difference.hinders
         assert "--match-snapshot-version" in difference.before
         assert f"kubeadm upgrade apply v{running['cp1']}" in hint_commands(difference.after)
-        assert not any(isinstance(step, steps.SwitchManifests) for step in plan.steps)
+        assert not any(isinstance(step, SwitchManifests) for step in plan.steps)
 
     @pytest.mark.parametrize("version", ["1.32.9", "1.35.0"])
     def test_unsupported_skew_on_one_node_needs_a_flag(self, upgraded: RecoveryHarness, version: str) -> None:
@@ -252,7 +252,7 @@ class TestMatchingTheVersion:
         phases = {step.phase: step.kind for step in plan.steps if step.node == "cp1" and step.kind in order}
         assert list(phases.values()) == order
         assert [step.kind for step in plan.steps if step.phase > max(phases)] == ["take-snapshot"]
-        assert [step.node for step in plan.steps if isinstance(step, steps.SwitchManifests)] == ["cp1"]
+        assert [step.node for step in plan.steps if isinstance(step, SwitchManifests)] == ["cp1"]
         tags = {image.rpartition(":")[2] for image in needs_by_node(plan.steps, plan.platform)["cp1"].images}
         assert tags == {f"v{OLD}", "3.5.21-0"}
         assert Plan.model_validate_json(plan.model_dump_json()).digest == plan.digest
@@ -322,7 +322,7 @@ class TestMatchingTheVersion:
 
         plan = plan_restore(recovery, match_snapshot_version=True)
 
-        verified = {s.node: s.versions["kube-apiserver"] for s in plan.steps if isinstance(s, steps.VerifyVersions)}
+        verified = {s.node: s.versions["kube-apiserver"] for s in plan.steps if isinstance(s, VerifyVersions)}
         assert verified == {node: before.get(node, OLD) for node in NODES}
 
     def test_refuses_data_that_a_lost_node_has_served_with_a_newer_version(self, recovery: RecoveryHarness) -> None:
@@ -395,7 +395,7 @@ def test_refuses_a_rebuild_that_would_install_an_older_version_than_the_data(rec
     )
     now = recovery.clock.now()
     inputs = AssessmentInput("prod", "static-pod", now, Observation(now, ()), catalog=ProbeResult(catalog))
-    init = steps.InitControlPlane(id="init", phase=99, node="cp1")
+    init = InitControlPlane(id="init", phase=99, node="cp1")
     plan = recovery.plan.model_copy(update={"steps": (*recovery.plan.steps, init), "new_machines": {"cp1": "m1"}})
 
     comparison = compare_versions(plan, AssessmentResult(recovery.assessment(), inputs), recovery.recovery_ports)

@@ -24,11 +24,11 @@ from builders.kubeadm_files import (
 )
 from builders.upgrade import NEW, OLD, cluster_objects
 from etcd_dr.adapters.kubernetes.encryption import read_keys
-from etcd_dr.domain.nodes.kubeadm import KubeadmSettings
+from etcd_dr.domain.kubeadm import machine_requirements as machine_checks
+from etcd_dr.domain.kubeadm.settings import KubeadmSettings
+from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.protobuf import encode_field
 from etcd_dr.domain.readiness.rebuild import RebuildAnswer, evaluate_rebuild
-from etcd_dr.domain.recovery import machine_checks
-from etcd_dr.domain.recovery.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.snapshots.companions import CompanionLimits
 from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.rebuild_files import select_rebuild_files
@@ -40,8 +40,8 @@ from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.files import GatheredFiles
 from etcd_dr.ports.kubeadm import MachineFile
 from etcd_dr.workflows.companions import CompanionRequest, choose_replacement_files
-from etcd_dr.workflows.recovery.kms_check import KmsResult
-from etcd_dr.workflows.recovery.machine_files import verify_files
+from etcd_dr.workflows.kubeadm.kms_check import KmsResult
+from etcd_dr.workflows.kubeadm.machine_files import verify_files
 from etcd_dr.workflows.recovery.session import RecoverySession
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from etcd_dr.workflows.snapshots.rebuild_check import check_rebuild_files

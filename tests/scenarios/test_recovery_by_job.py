@@ -20,9 +20,9 @@ from etcd_dr.adapters import fetcher
 from etcd_dr.adapters.codec.age import AgeIdentity, parse_recipients
 from etcd_dr.adapters.codec.envelope import EnvelopeDecoder, EnvelopeEncoder
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.platforms.data_directory import DataDirectory
-from etcd_dr.adapters.platforms.fetch_job import FetchingPod, check_job_pod
-from etcd_dr.adapters.platforms.shell import LocalShell
+from etcd_dr.adapters.nodes.data_directory import DataDirectory
+from etcd_dr.adapters.nodes.shell import LocalShell
+from etcd_dr.adapters.pods.fetch_job import FetchingPod, check_job_pod
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.errors import Cancelled, EtcdDrError, ResourceMissing, StoreError, UnsupportedFormat
 from etcd_dr.ports.object_store import Download

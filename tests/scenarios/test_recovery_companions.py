@@ -9,7 +9,7 @@ import pytest
 
 from builders.recovery import RecoveryHarness, after_step
 from etcd_dr.adapters.companions import NodeCompanionSource
-from etcd_dr.domain.nodes.kubeadm_certificates import KUBELET_KUBECONFIG
+from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG
 from etcd_dr.domain.recovery.candidate import MissingCompanions
 from etcd_dr.domain.recovery.plan import aside_suffix
 from etcd_dr.domain.recovery.steps import LiftFence, ReplaceFiles, RestoreCompanions, StartEtcd

@@ -12,7 +12,7 @@ import pytest
 from builders.recovery import RecoveryHarness
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, StepFacts, entry_name
-from etcd_dr.domain.recovery.steps import Step
+from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
 from fakes.durability import DurabilityTracker

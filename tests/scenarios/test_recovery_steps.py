@@ -16,8 +16,8 @@ from etcd_dr.domain.recovery.steps import (
     DisarmAlarms,
     PromoteLearner,
     RemoveMember,
-    Step,
 )
+from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.errors import (
     AccessDenied,
     EtcdError,

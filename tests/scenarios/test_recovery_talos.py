@@ -12,11 +12,23 @@ import pytest
 
 from etcd_dr.domain.cluster import Alarm
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH
-from etcd_dr.domain.nodes import talos
-from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.plan import SourceChoice
-from etcd_dr.domain.recovery.talos import REPLACE_CONTAINER
+from etcd_dr.domain.recovery.stored_steps import Step
+from etcd_dr.domain.talos import node_state as talos
+from etcd_dr.domain.talos.methods import REPLACE_CONTAINER
+from etcd_dr.domain.talos.steps import (
+    TalosAwaitMembers,
+    TalosAwaitReady,
+    TalosBootstrap,
+    TalosCopyData,
+    TalosDefragmentMember,
+    TalosDisarmAlarms,
+    TalosPreflight,
+    TalosReboot,
+    TalosRemoveMember,
+    TalosWipe,
+)
 from etcd_dr.errors import (
     EtcdDrError,
     EtcdError,
@@ -25,13 +37,16 @@ from etcd_dr.errors import (
     NodeFault,
     VerificationFailed,
 )
-from etcd_dr.workflows.recovery import member_steps, talos_backup, talos_joining, talos_steps
+from etcd_dr.workflows.recovery import member_steps
 from etcd_dr.workflows.recovery.cluster_steps import await_members
+from etcd_dr.workflows.talos import data_backup as talos_backup
+from etcd_dr.workflows.talos import joining as talos_joining
+from etcd_dr.workflows.talos import node_steps as talos_steps
 from fakes.talos import FakeTalosNode
 from scenarios.talos_runner import CP1_ADDRESS, CP2_ADDRESS, CP3_ADDRESS, TalosRunner
 
 STEP_FIELDS: dict[str, Any] = {"id": "1", "phase": 0, "title": "", "why": "", "check": ""}
-WIPE = steps.TalosWipe(node=CP1_ADDRESS, labels=("EPHEMERAL",), **STEP_FIELDS)
+WIPE = TalosWipe(node=CP1_ADDRESS, labels=("EPHEMERAL",), **STEP_FIELDS)
 FIRST_BOOT_ID = "0a1b2c3d"
 SECOND_BOOT_ID = "0a1b2c3e"
 FULL_DISK = talos.MountUsage("/var", 50 << 30, 1024)
@@ -58,10 +73,10 @@ def reject_calls(node: FakeTalosNode, call: str, *, reason: str = "refused") -> 
 # Preflight repeats the planner's checks, because the plan may come from an earlier release.
 
 
-def run_preflight(runner: TalosRunner, *later_steps: steps.Step) -> StepFacts:
+def run_preflight(runner: TalosRunner, *later_steps: Step) -> StepFacts:
     source = SourceChoice(kind="snapshot", name="S", revision=1, plain_size_bytes=1 << 30)
     runner.plan = runner.plan.model_copy(update={"steps": later_steps, "source": source})
-    step = steps.TalosPreflight(nodes=(CP1_ADDRESS,), target=CP1_ADDRESS, **STEP_FIELDS)
+    step = TalosPreflight(nodes=(CP1_ADDRESS,), target=CP1_ADDRESS, **STEP_FIELDS)
     try:
         return runner.execute(talos_steps.preflight, step)
     finally:
@@ -90,7 +105,7 @@ def test_preflight_rejects_rebooting_a_container(runner: TalosRunner) -> None:
     runner.cp1.mode = "container"
 
     with raises_exactly(NodeFault, "container") as raised:
-        run_preflight(runner, steps.TalosReboot(node=CP1_ADDRESS, **STEP_FIELDS))
+        run_preflight(runner, TalosReboot(node=CP1_ADDRESS, **STEP_FIELDS))
 
     assert "docker restart talos-1" in raised.value.next_step
 
@@ -170,7 +185,7 @@ def test_wipe_times_out_if_the_data_is_on_another_partition(runner: TalosRunner)
 
 # Waiting until a node is ready for the bootstrap
 
-AWAIT_READY = steps.TalosAwaitReady(nodes=(CP1_ADDRESS,), deadline_seconds=10, **STEP_FIELDS)
+AWAIT_READY = TalosAwaitReady(nodes=(CP1_ADDRESS,), deadline_seconds=10, **STEP_FIELDS)
 
 
 def test_empty_node_is_ready_immediately(runner: TalosRunner) -> None:
@@ -220,9 +235,9 @@ def test_node_is_not_ready_until_its_clock_is_synchronized(runner: TalosRunner) 
 
 
 @pytest.fixture
-def bootstrap_step(runner: TalosRunner) -> steps.TalosBootstrap:
+def bootstrap_step(runner: TalosRunner) -> TalosBootstrap:
     """The plan's bootstrap step, after all nodes were wiped and the database was built."""
-    [step] = [step for step in runner.plan.steps if isinstance(step, steps.TalosBootstrap)]
+    [step] = [step for step in runner.plan.steps if isinstance(step, TalosBootstrap)]
     for node in runner.nodes:
         node.lose_data()
     runner.cp1.status = replace(runner.cp1.status, member_id=0x5D8C4FC53E3A81C7)
@@ -233,7 +248,7 @@ def bootstrap_step(runner: TalosRunner) -> steps.TalosBootstrap:
     return step
 
 
-def test_bootstrap_restores_an_empty_node(runner: TalosRunner, bootstrap_step: steps.TalosBootstrap) -> None:
+def test_bootstrap_restores_an_empty_node(runner: TalosRunner, bootstrap_step: TalosBootstrap) -> None:
     facts = runner.execute(talos_steps.bootstrap, bootstrap_step)
 
     assert facts["member_id"] == "5d8c4fc53e3a81c7"
@@ -243,7 +258,7 @@ def test_bootstrap_restores_an_empty_node(runner: TalosRunner, bootstrap_step: s
 
 
 def test_bootstrap_skips_a_node_that_an_earlier_run_restored(
-    runner: TalosRunner, bootstrap_step: steps.TalosBootstrap
+    runner: TalosRunner, bootstrap_step: TalosBootstrap
 ) -> None:
     runner.cp1.start_etcd()
 
@@ -254,9 +269,7 @@ def test_bootstrap_skips_a_node_that_an_earlier_run_restored(
 
 
 @pytest.mark.parametrize("call", ["EtcdRecover", "Bootstrap"])
-def test_bootstrap_waits_until_talos_is_ready(
-    runner: TalosRunner, bootstrap_step: steps.TalosBootstrap, call: str
-) -> None:
+def test_bootstrap_waits_until_talos_is_ready(runner: TalosRunner, bootstrap_step: TalosBootstrap, call: str) -> None:
     reject_calls(runner.cp1, call, reason="not-ready")
     runner.call_later(10, runner.cp1.failures.clear)
 
@@ -266,9 +279,7 @@ def test_bootstrap_waits_until_talos_is_ready(
     assert runner.elapsed_seconds == 10
 
 
-def test_bootstrap_fails_if_talos_never_becomes_ready(
-    runner: TalosRunner, bootstrap_step: steps.TalosBootstrap
-) -> None:
+def test_bootstrap_fails_if_talos_never_becomes_ready(runner: TalosRunner, bootstrap_step: TalosBootstrap) -> None:
     reject_calls(runner.cp1, "Bootstrap", reason="not-ready")
 
     with raises_exactly(EtcdError) as raised:
@@ -280,7 +291,7 @@ def test_bootstrap_fails_if_talos_never_becomes_ready(
 
 @pytest.mark.parametrize("call", ["EtcdRecover", "Bootstrap"])
 def test_bootstrap_uploads_again_after_a_lost_connection(
-    runner: TalosRunner, bootstrap_step: steps.TalosBootstrap, call: str
+    runner: TalosRunner, bootstrap_step: TalosBootstrap, call: str
 ) -> None:
     runner.cp1.fail(call, MemberUnreachable("no route"))
     runner.call_later(10, runner.cp1.failures.clear)
@@ -290,7 +301,7 @@ def test_bootstrap_uploads_again_after_a_lost_connection(
     assert facts["uploads"] == 3
 
 
-def test_bootstrap_fails_if_every_upload_fails(runner: TalosRunner, bootstrap_step: steps.TalosBootstrap) -> None:
+def test_bootstrap_fails_if_every_upload_fails(runner: TalosRunner, bootstrap_step: TalosBootstrap) -> None:
     runner.cp1.fail("EtcdRecover", MemberUnreachable("no route"))
 
     with raises_exactly(MemberUnreachable):
@@ -300,7 +311,7 @@ def test_bootstrap_fails_if_every_upload_fails(runner: TalosRunner, bootstrap_st
 
 
 def test_bootstrap_retries_until_the_data_directory_is_empty(
-    runner: TalosRunner, bootstrap_step: steps.TalosBootstrap
+    runner: TalosRunner, bootstrap_step: TalosBootstrap
 ) -> None:
     reject_calls(runner.cp1, "Bootstrap", reason="already-exists")
     runner.call_later(10, runner.cp1.failures.clear)
@@ -310,7 +321,7 @@ def test_bootstrap_retries_until_the_data_directory_is_empty(
     assert facts["uploads"] == 3
 
 
-def test_bootstrap_uploads_again_after_a_reboot(runner: TalosRunner, bootstrap_step: steps.TalosBootstrap) -> None:
+def test_bootstrap_uploads_again_after_a_reboot(runner: TalosRunner, bootstrap_step: TalosBootstrap) -> None:
     runner.cp1.reboots_before_restoring = 1
 
     facts = runner.execute(talos_steps.bootstrap, bootstrap_step)
@@ -318,16 +329,14 @@ def test_bootstrap_uploads_again_after_a_reboot(runner: TalosRunner, bootstrap_s
     assert facts["uploads"] == 2
 
 
-def test_bootstrap_fails_if_the_node_keeps_rebooting(runner: TalosRunner, bootstrap_step: steps.TalosBootstrap) -> None:
+def test_bootstrap_fails_if_the_node_keeps_rebooting(runner: TalosRunner, bootstrap_step: TalosBootstrap) -> None:
     runner.cp1.reboots_before_restoring = 4
 
     with raises_exactly(NodeFault, "etcd is still not running after"):
         runner.execute(talos_steps.bootstrap, bootstrap_step)
 
 
-def test_bootstrap_reports_the_restore_error_from_talos(
-    runner: TalosRunner, bootstrap_step: steps.TalosBootstrap
-) -> None:
+def test_bootstrap_reports_the_restore_error_from_talos(runner: TalosRunner, bootstrap_step: TalosBootstrap) -> None:
     runner.cp1.restore_fails_with = "no space"
 
     with raises_exactly(NodeFault, "no space") as raised:
@@ -336,9 +345,7 @@ def test_bootstrap_reports_the_restore_error_from_talos(
     assert raised.value.context["service_state"] == "Failed"
 
 
-def test_bootstrap_wipes_the_leftovers_of_a_failed_restore(
-    runner: TalosRunner, bootstrap_step: steps.TalosBootstrap
-) -> None:
+def test_bootstrap_wipes_the_leftovers_of_a_failed_restore(runner: TalosRunner, bootstrap_step: TalosBootstrap) -> None:
     runner.cp1.start_etcd()
     runner.cp1.stop_etcd("Failed", "error recovering from the snapshot")
 
@@ -348,9 +355,7 @@ def test_bootstrap_wipes_the_leftovers_of_a_failed_restore(
     assert facts["wiped_again"] == 1
 
 
-def test_bootstrap_cannot_wipe_leftovers_in_a_container(
-    runner: TalosRunner, bootstrap_step: steps.TalosBootstrap
-) -> None:
+def test_bootstrap_cannot_wipe_leftovers_in_a_container(runner: TalosRunner, bootstrap_step: TalosBootstrap) -> None:
     runner.cp1.start_etcd()
     runner.cp1.stop_etcd("Failed", "error recovering from the snapshot")
     runner.cp1.mode = "container"
@@ -361,14 +366,14 @@ def test_bootstrap_cannot_wipe_leftovers_in_a_container(
     assert REPLACE_CONTAINER in raised.value.next_step
 
 
-def test_bootstrap_fails_if_another_node_has_data(runner: TalosRunner, bootstrap_step: steps.TalosBootstrap) -> None:
+def test_bootstrap_fails_if_another_node_has_data(runner: TalosRunner, bootstrap_step: TalosBootstrap) -> None:
     runner.cp3.start_etcd()
 
     with raises_exactly(NodeFault, "this node still has etcd data"):
         runner.execute(talos_steps.bootstrap, bootstrap_step)
 
 
-def test_bootstrap_rejects_an_unexpected_member_id(runner: TalosRunner, bootstrap_step: steps.TalosBootstrap) -> None:
+def test_bootstrap_rejects_an_unexpected_member_id(runner: TalosRunner, bootstrap_step: TalosBootstrap) -> None:
     runner.cp1.status = replace(runner.cp1.status, member_id=7)
 
     with raises_exactly(VerificationFailed, "is running member 7"):
@@ -404,7 +409,7 @@ class FakePromotionApi:
 
 def wait_for_cp2(runner: TalosRunner) -> StepFacts:
     runner.poll_interval_seconds = 60
-    step = steps.TalosAwaitMembers(
+    step = TalosAwaitMembers(
         via=CP1_ADDRESS, nodes=(CP2_ADDRESS,), may_be_absent=("a2",), deadline_seconds=3600, **STEP_FIELDS
     )
     return runner.execute(await_members, step)
@@ -516,9 +521,7 @@ def test_reports_a_failed_join_immediately(runner: TalosRunner) -> None:
 
 @pytest.mark.parametrize("state", ["Failed", "Finished"])
 def test_node_that_stops_joining_is_rebooted_only_once(runner: TalosRunner, state: str) -> None:
-    step = steps.TalosAwaitMembers(
-        via=CP1_ADDRESS, nodes=(CP2_ADDRESS, CP3_ADDRESS), deadline_seconds=720, **STEP_FIELDS
-    )
+    step = TalosAwaitMembers(via=CP1_ADDRESS, nodes=(CP2_ADDRESS, CP3_ADDRESS), deadline_seconds=720, **STEP_FIELDS)
     runner.cp2.lose_data()
     runner.cp3.lose_data()
     runner.cp2.stop_etcd(state, "before the step")
@@ -536,14 +539,14 @@ def test_copy_continues_after_the_node_was_unreachable_for_a_while(runner: Talos
         runner.cp1.fail(call, MemberUnreachable("connection reset"))
     runner.call_later(45, runner.cp1.failures.clear)
 
-    facts = runner.execute(talos_backup.copy_data, steps.TalosCopyData(node=CP1_ADDRESS, **STEP_FIELDS))
+    facts = runner.execute(talos_backup.copy_data, TalosCopyData(node=CP1_ADDRESS, **STEP_FIELDS))
 
     assert facts["database_is_whole"]
 
 
 # Removing a member
 
-REMOVE_CP3 = steps.TalosRemoveMember(member="talos-3", member_id="a2", via=(CP1_ADDRESS, CP2_ADDRESS), **STEP_FIELDS)
+REMOVE_CP3 = TalosRemoveMember(member="talos-3", member_id="a2", via=(CP1_ADDRESS, CP2_ADDRESS), **STEP_FIELDS)
 
 
 def assert_cp3_removed_through_one_node(runner: TalosRunner) -> None:
@@ -604,7 +607,7 @@ def test_removal_times_out_without_a_leader(runner: TalosRunner) -> None:
 
 # Alarms, defragmentation and safety copies
 
-DISARM_NOSPACE = steps.TalosDisarmAlarms(kinds=("NOSPACE",), via=(CP1_ADDRESS,), **STEP_FIELDS)
+DISARM_NOSPACE = TalosDisarmAlarms(kinds=("NOSPACE",), via=(CP1_ADDRESS,), **STEP_FIELDS)
 
 
 @pytest.mark.parametrize("call", ["EtcdAlarmList", "EtcdAlarmDisarm"])
@@ -639,7 +642,7 @@ def test_disarm_fails_if_it_would_also_clear_another_alarm(runner: TalosRunner) 
 
 def defragment_after_restore(runner: TalosRunner) -> StepFacts:
     runner.plan = runner.plan.model_copy(update={"source": SourceChoice(kind="snapshot", name="S", revision=1)})
-    step = steps.TalosDefragmentMember(node=CP1_ADDRESS, member="cp1", **STEP_FIELDS)
+    step = TalosDefragmentMember(node=CP1_ADDRESS, member="cp1", **STEP_FIELDS)
     return runner.execute(member_steps.defragment_member, step)
 
 
@@ -668,7 +671,7 @@ def test_safety_copy_omits_only_the_preallocated_wal_file(runner: TalosRunner) -
     runner.cp1.files |= {f"{wal}/{name}": [bytes(64)] for name in names}
 
     with runner.execution() as execution:
-        facts = talos_backup.copy_data(steps.TalosCopyData(node=CP1_ADDRESS, **STEP_FIELDS), execution)
+        facts = talos_backup.copy_data(TalosCopyData(node=CP1_ADDRESS, **STEP_FIELDS), execution)
         copied = execution.workspace.names(execution.workspace.path("copies", CP1_ADDRESS, "wal"))
 
     assert facts["files"] == 3

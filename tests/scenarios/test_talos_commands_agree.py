@@ -11,7 +11,8 @@ from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.nodes.disk_space import find_disk_shortages
-from etcd_dr.domain.nodes.talos import (
+from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
+from etcd_dr.domain.talos.node_state import (
     ETCD_SPEC,
     RECOVERABLE_STATES,
     TIME_STATUS,
@@ -20,11 +21,10 @@ from etcd_dr.domain.nodes.talos import (
     TalosReport,
     is_time_synced,
 )
-from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.workflows.nodes.examine import EtcdCheckOptions, examine_talos
 from etcd_dr.workflows.recovery.plan import AssessPorts, assess_cluster
-from etcd_dr.workflows.recovery.talos_steps import ReadOnlyTalosControlPlane
+from etcd_dr.workflows.talos.node_steps import ReadOnlyTalosControlPlane
 from fakes.context import fake_context
 from fakes.health_report import health_report
 from fakes.talos import FakeFleet, FakePorts, make_talos_observer

@@ -10,6 +10,7 @@ from etcd_dr.config.connections import ControlPlaneSection, NodeSection
 from etcd_dr.config.target import Target
 from etcd_dr.errors import NodeUnreachable
 from etcd_dr.wiring import members
+from etcd_dr.wiring.snapshot_files import with_kubeadm_files
 
 
 @pytest.mark.parametrize(
@@ -24,4 +25,4 @@ def test_files_are_included_if_any_node_has_an_api_server(
     nodes = (NodeSection(name="cp1"), NodeSection(name="cp2"))
     target = Target(control_plane=ControlPlaneSection(platform="systemd", nodes=nodes), ssh_nodes=nodes)
 
-    assert members.with_kubeadm_files(target, Mock()).control_plane_files.kubeadm is includes_files
+    assert with_kubeadm_files(target, Mock()).control_plane_files.kubeadm is includes_files

@@ -192,7 +192,7 @@ def test_toolset_works_without_endpoints_and_caches_its_components() -> None:
                 "etcd_dr.domain.health.report",
                 "etcd_dr.domain.keys.plan",
                 "etcd_dr.domain.nodes.report",
-                "etcd_dr.domain.nodes.talos",
+                "etcd_dr.domain.talos.node_state",
                 "etcd_dr.domain.retention.policy",
                 "etcd_dr.domain.snapshots.selection",
                 "etcd_dr.ports.kubernetes",

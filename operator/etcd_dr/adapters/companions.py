@@ -29,7 +29,7 @@ from etcd_dr.ports.control_plane import ControlPlane, Node
 from etcd_dr.ports.files import GatheredFiles
 
 if TYPE_CHECKING:
-    from etcd_dr.adapters.platforms.shell import Shell
+    from etcd_dr.adapters.nodes.shell import Shell
 
 _ReadFile = Callable[[str, int], tuple[int, bytes] | None]
 """Returns a file's mode and content, or None if it does not exist. The second argument is the size limit in bytes."""

@@ -26,7 +26,7 @@ from pydantic import Field
 from etcd_dr.adapters.local_files import read_user_file
 from etcd_dr.config.connections import EtcdSection, suggest_ipv6_brackets
 from etcd_dr.domain.members.observation import Certificate, CertificateRole
-from etcd_dr.domain.nodes.pod_clients import print_key_command
+from etcd_dr.domain.pods.clients import print_key_command
 from etcd_dr.domain.text import as_utf8, join_host_port
 from etcd_dr.errors import ConfigError, EtcdError
 from etcd_dr.hints import ShellCommand, hint

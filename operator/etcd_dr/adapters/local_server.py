@@ -14,7 +14,7 @@ from itertools import chain
 from pathlib import Path
 
 from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, DistributionServer, server_from_command, with_settings
-from etcd_dr.domain.nodes.units import MENTIONS_ETCD, UNIT_DIRECTORIES
+from etcd_dr.domain.systemd.units import MENTIONS_ETCD, UNIT_DIRECTORIES
 
 _HEAD_BYTES = 65536
 
@@ -58,7 +58,7 @@ def find_server(root: Path = Path("/")) -> DistributionServer | None:
         ):
             continue
         from etcd_dr.adapters.etcd_settings import parse_distribution_config  # noqa: PLC0415 - loads yaml
-        from etcd_dr.adapters.platforms.systemd_unit import raw_exec_start  # noqa: PLC0415 - loads pydantic
+        from etcd_dr.adapters.nodes.systemd_unit import raw_exec_start  # noqa: PLC0415 - loads pydantic
 
         unit_text = next(filter(None, map(_read_text_or_empty, units)), "")
         unit_server = server_from_command(_split_command(raw_exec_start(unit_text)))

@@ -9,8 +9,8 @@ from etcd_dr.adapters.connections import Endpoint, TunneledEtcd, parse_endpoint
 from etcd_dr.config.connections import EtcdInPods, EtcdSection
 
 if TYPE_CHECKING:
-    from etcd_dr.adapters.kubeadm_members import KubeadmMembers
-    from etcd_dr.adapters.kubernetes.members import StatefulSetMembers
+    from etcd_dr.adapters.kubeadm.members import KubeadmMembers
+    from etcd_dr.adapters.pods.members import StatefulSetMembers
 
 
 def statefulset_members(section: EtcdSection) -> StatefulSetMembers | None:
@@ -20,7 +20,7 @@ def statefulset_members(section: EtcdSection) -> StatefulSetMembers | None:
     """
     if not isinstance(section, EtcdInPods):
         return None
-    from etcd_dr.adapters.kubernetes.members import get_shared_members  # noqa: PLC0415 - kubernetes is slow to import
+    from etcd_dr.adapters.pods.members import get_shared_members  # noqa: PLC0415 - kubernetes is slow to import
 
     return get_shared_members(section)
 
@@ -29,7 +29,7 @@ def kubeadm_members(section: EtcdSection) -> KubeadmMembers | None:
     """Return the members that this kubeadm node leads to, or None if no setting has to be read from the node."""
     if not section.kubeadm or (section.endpoints and section.cacert and section.cert):
         return None
-    from etcd_dr.adapters.kubeadm_members import get_kubeadm_members  # noqa: PLC0415 - yaml is slow to import
+    from etcd_dr.adapters.kubeadm.members import get_kubeadm_members  # noqa: PLC0415 - yaml is slow to import
 
     return get_kubeadm_members(section)
 

@@ -75,7 +75,7 @@ COMMANDS = {
     "restore": Entry("recovery.restore:restore", "Recover the cluster with the least destructive method.", _RECOVERY),
     "recover": Entry("groups:recover", "Assess, plan, resume or abort a recovery step by step."),
     "recover block-pods": Entry(
-        "recovery.hold:hold", "Prevent a StatefulSet from starting etcd on empty PVCs.", _CLUSTER
+        "pods.block_pods:hold", "Prevent a StatefulSet from starting etcd on empty PVCs.", _CLUSTER
     ),
     "recover assess": Entry(
         "recovery.commands:assess", "Show the cluster's state and the available recovery methods.", _PLANNING
@@ -85,7 +85,7 @@ COMMANDS = {
     "recover status": Entry("recovery.commands:status", "Show the progress of recoveries.", _CLUSTER),
     "recover resume": Entry("recovery.commands:resume", "Resume an interrupted recovery.", _RECOVERY),
     "recover abort": Entry("recovery.commands:abort", "Undo an unfinished recovery.", _RECOVERY),
-    "recover unblock-pods": Entry("recovery.hold:release", "Release the hold on a StatefulSet.", _CLUSTER),
+    "recover unblock-pods": Entry("pods.block_pods:release", "Release the hold on a StatefulSet.", _CLUSTER),
     "objects": Entry("groups:objects", "Inspect and restore individual Kubernetes objects."),
     "objects list": Entry(
         "objects.listing:list_objects", "List the objects in a snapshot, or deleted objects.", _CLUSTER | Uses.IDENTITY

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from typing import Protocol
 
-from etcd_dr.adapters.platforms.this_host import is_own_address
+from etcd_dr.adapters.nodes.this_host import is_own_address
 from etcd_dr.config.connections import EtcdSection, NodeSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, MemberListEntry, NodeSetup, with_new_machines

@@ -37,7 +37,8 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification
 from etcd_dr.domain.text import format_duration, format_timestamp
 from etcd_dr.errors import Failure, MemberUnreachable, NodeError
-from etcd_dr.wiring.members import mass_deletion_thresholds, node_access
+from etcd_dr.wiring.health import node_access
+from etcd_dr.wiring.members import mass_deletion_thresholds
 from etcd_dr.wiring.recovery import find_differences
 from etcd_dr.workflows.readiness.ownership import identify_running_cluster
 from etcd_dr.workflows.readiness.settings import ClusterStoreState, read_store, readiness_settings

@@ -12,7 +12,6 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 
 from etcd_dr.adapters.context import CancellablePause
-from etcd_dr.cli.default_talosconfig import target_with_members
 from etcd_dr.cli.health import LOG_DEADLINE_SECONDS, add_causes_from_logs, complete_report_hints
 from etcd_dr.cli.health_output import complete_finding_hints
 from etcd_dr.cli.invocation import Invocation
@@ -20,6 +19,7 @@ from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.readiness import evaluate_store_readiness, is_configured
 from etcd_dr.cli.snapshot_facts import open_snapshot_facts_reader
 from etcd_dr.cli.status_recovery import find_recovery
+from etcd_dr.cli.talos.default_talosconfig import target_with_members
 from etcd_dr.concurrency import DaemonThreadPool, run_all
 from etcd_dr.config.target import Target
 from etcd_dr.domain.findings import Finding, worst_first
@@ -33,7 +33,8 @@ from etcd_dr.domain.readiness.verdict import Readiness
 from etcd_dr.domain.status import ClusterOverview, report_without_members
 from etcd_dr.errors import Cancelled, EtcdDrError, Failure, MemberUnreachable, NodeError
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring.members import check_members, connect_etcd, make_health_monitor, member_timeout_seconds, node_access
+from etcd_dr.wiring.health import make_health_monitor, node_access
+from etcd_dr.wiring.members import check_members, connect_etcd, member_timeout_seconds
 from etcd_dr.wiring.recovery import find_differences
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.archive import Archive

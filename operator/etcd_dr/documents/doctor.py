@@ -11,7 +11,7 @@ from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.doctor import DoctorReport, legacy_code_for
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos import TalosReport
+from etcd_dr.domain.talos.node_state import TalosReport
 
 
 class FindingCodeDocument(JsonDocument):

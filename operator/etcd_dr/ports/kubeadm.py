@@ -9,8 +9,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol, runtime_checkable
 
+from etcd_dr.domain.kubeadm.settings import NodeRegistration
 from etcd_dr.domain.nodes.kms import DataKeys, KmsProvider, PluginPod, WrappedKey
-from etcd_dr.domain.nodes.kubeadm import NodeRegistration
 from etcd_dr.ports.control_plane import KubeletNode
 
 

@@ -12,8 +12,15 @@ from typing import Protocol
 
 from etcd_dr.domain.cluster import Alarm, Member, MemberStatus
 from etcd_dr.domain.members.observation import ClockReading, ProbeResult
-from etcd_dr.domain.nodes.talos import FileEntry, MountUsage, ResourceKind, ServiceReport, TalosResource, TalosVersion
-from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine
+from etcd_dr.domain.talos.maintenance import MaintenanceMachine
+from etcd_dr.domain.talos.node_state import (
+    FileEntry,
+    MountUsage,
+    ResourceKind,
+    ServiceReport,
+    TalosResource,
+    TalosVersion,
+)
 from etcd_dr.ports.etcd import SnapshotStream
 
 

@@ -14,12 +14,11 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from etcd_dr.adapters.connections import Endpoint, TunneledEtcd, parse_endpoint
-from etcd_dr.adapters.platforms.client_certificate import ClientTls, read_client_tls
-from etcd_dr.adapters.platforms.detection import detect_setup
-from etcd_dr.adapters.platforms.selection import open_nodes
-from etcd_dr.adapters.platforms.shell import NodeSession, Shell, SshShell
-from etcd_dr.adapters.platforms.ssh_tunnel import SshTunnel, allows_forwarding, try_direct_connection
-from etcd_dr.adapters.platforms.this_host import is_container, open_shell
+from etcd_dr.adapters.nodes.client_certificate import ClientTls, read_client_tls
+from etcd_dr.adapters.nodes.detection import detect_setup
+from etcd_dr.adapters.nodes.shell import NodeSession, Shell, SshShell
+from etcd_dr.adapters.nodes.ssh_tunnel import SshTunnel, allows_forwarding, try_direct_connection
+from etcd_dr.adapters.nodes.this_host import is_container, open_shell
 from etcd_dr.boltdb.single_pages import PeekFailed
 from etcd_dr.concurrency import run_all
 from etcd_dr.config.connections import (
@@ -46,6 +45,7 @@ from etcd_dr.domain.text import join_host_port
 from etcd_dr.errors import ConfigError, EtcdError, Failure, MemberUnreachable, NodeError
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.members import connect_etcd
+from etcd_dr.wiring.platforms import open_nodes
 from etcd_dr.workflows.nodes.discover import NodeDiscoveryResult
 
 WithEndpoints = Callable[[Sequence[str]], Target]

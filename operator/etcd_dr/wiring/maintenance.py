@@ -12,19 +12,13 @@ from etcd_dr.config.target import Target
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.maintenance.plan import NodeLimits, PlannedDefragmentation
-from etcd_dr.domain.nodes.probes import member_liveness_seconds
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.pods.probes import member_liveness_seconds
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, KubernetesError, UsageError
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring.members import (
-    cluster_observer,
-    connect_etcd,
-    connect_members,
-    inspect_hosts,
-    inspect_talos_nodes,
-    talos_nodes,
-)
+from etcd_dr.wiring.health import inspect_hosts, inspect_talos_nodes
+from etcd_dr.wiring.members import cluster_observer, connect_etcd, connect_members, talos_nodes
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.maintenance.defragment import DefragmentClient, MaintenancePorts
 
@@ -78,7 +72,7 @@ def _pod_liveness_seconds(section: PodsSection, context: Context, member: Planne
 
     The probe settings come from the Kubernetes API, so no access to the pod's volume is required.
     """
-    from etcd_dr.adapters.kubernetes.statefulset import open_statefulset
+    from etcd_dr.adapters.pods.statefulset import open_statefulset
 
     try:
         with closing(open_statefulset(section)) as pods:

@@ -9,45 +9,37 @@ from __future__ import annotations
 import tempfile
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import ExitStack, closing
-from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from etcd_dr.adapters.context import CancellablePause
-from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
-from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ConfigError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane, InspectableControlPlane
 from etcd_dr.ports.encryption_at_rest import EncryptionKey
 from etcd_dr.ports.files import JournalStore
-from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
-from etcd_dr.ports.volumes import Volumes
+from etcd_dr.wiring.health import node_access
 from etcd_dr.wiring.members import (
     cluster_observer,
-    connect_etcd,
     connect_members,
-    current_machine_configs,
-    node_access,
     open_control_plane,
     require_statefulset,
     talos_nodes,
 )
+from etcd_dr.wiring.snapshot_files import current_machine_configs
 from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_member_host, snapshot_limits
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.readiness.settings import readiness_settings, schedule_interval
 from etcd_dr.workflows.snapshots.catalog import read_catalog
-from etcd_dr.workflows.store_writes import with_more_stores
 
 if TYPE_CHECKING:
     from etcd_dr.workflows.journal.replicated import ReplicatedJournal
     from etcd_dr.workflows.journal.store import StoreJournal
     from etcd_dr.workflows.readiness.kit import KitPorts
-    from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
     from etcd_dr.workflows.recovery.past_recoveries import JournalSource
     from etcd_dr.workflows.recovery.plan import AssessPorts
 
@@ -131,9 +123,9 @@ def is_driven_by_talos(target: Target) -> bool:
 def assess_ports(
     target: Target, archive: Archive | None, context: Context, *, control_plane: ControlPlane | None
 ) -> AssessPorts:
-    from etcd_dr.wiring.talos_machines import given_names, stored_configs
+    from etcd_dr.wiring.talos.machines import given_names, stored_configs
     from etcd_dr.workflows.recovery.plan import AssessPorts
-    from etcd_dr.workflows.recovery.talos_steps import ReadOnlyTalosControlPlane
+    from etcd_dr.workflows.talos.node_steps import ReadOnlyTalosControlPlane
 
     require_statefulset(target)
     nodes: InspectableControlPlane | None = control_plane
@@ -156,19 +148,6 @@ def assess_ports(
         new_nodes=list(talos_names) or [node.name for node in target.new_nodes],
         given_names=talos_names,
         read_talos_configs=partial(stored_configs, target, context, archive),
-    )
-
-
-def recovery_limits(target: Target) -> RecoveryLimits:
-    from etcd_dr.workflows.recovery.execution import RecoveryLimits, talos_recovery_limits
-
-    if not is_driven_by_talos(target):
-        return RecoveryLimits(snapshot=snapshot_limits(target))
-    section = target.require_talos()
-    return talos_recovery_limits(
-        request_seconds=section.request_timeout.total_seconds(),
-        reboot_seconds=section.reboot_timeout.total_seconds(),
-        snapshot=snapshot_limits(target),
     )
 
 
@@ -220,73 +199,3 @@ def _stored_journal(
 
 def recoveries_dir(state_dir: Path, cluster: str) -> Path:
     return state_dir.absolute() / cluster / "recoveries"
-
-
-def _without_lost_endpoints(target: Target) -> Target:
-    """Return the target for snapshots. The verification keeps all endpoints, so that it finds a second cluster."""
-    if target.etcd is None or not target.lost_endpoints:
-        return target
-    endpoints = tuple(url for url in target.etcd.endpoints if url not in target.lost_endpoints)
-    return target.replace(etcd=target.etcd.model_copy(update={"endpoints": endpoints}))
-
-
-def recovery_ports(
-    target: Target,
-    archive: Archive | None,
-    cluster: str,
-    context: Context,
-    *,
-    control_plane: ControlPlane | None,
-    state_dir: Path,
-    no_store_writes: bool = False,
-    trust_unsigned: Collection[str] = (),
-    unselected_stores: tuple[Archive, ...] = (),
-) -> RecoveryPorts:
-    """Return the dependencies for running, resuming or aborting a recovery.
-
-    If `no_store_writes` is set, the recovery does not use the store to acquire a lock, mirror its journal or save a new
-    snapshot.
-    """
-    from etcd_dr.adapters.journal import LocalWorkDirectories
-    from etcd_dr.wiring.talos_credentials import user_config_files
-    from etcd_dr.workflows.recovery.execution import RecoveryPorts
-
-    # Unlike a scheduled snapshot, a recovery waits for a slow stream for as long as it makes progress.
-    unlimited = {"total_timeout": timedelta(seconds=UNLIMITED_SECONDS)}
-    target = target.replace(snapshot=target.snapshot.model_copy(update=unlimited))
-    on_talos = is_driven_by_talos(target)
-    etcd = None if on_talos and target.etcd is None else connect_etcd(target.require_etcd(), context)
-
-    def api_server(access: ApiAccess) -> ApiServer:
-        # The kubernetes library takes a second to load, and is not needed until etcd is running again.
-        from etcd_dr.adapters.kubernetes.control_plane import open_api_server
-
-        return open_api_server(access)
-
-    def volumes(section: PodsSection) -> Volumes:
-        from etcd_dr.adapters.kubernetes.statefulset import open_statefulset
-        from etcd_dr.adapters.kubernetes.volumes import StatefulSetVolumes
-
-        return StatefulSetVolumes(open_statefulset(section))
-
-    pods = target.control_plane.pods if target.control_plane is not None else None
-    tools = ConfiguredToolset(_without_lost_endpoints(target), context, archive)
-    journal_store = None if no_store_writes or archive is None else with_more_stores(archive, unselected_stores)
-    return RecoveryPorts(
-        tools=tools.with_identities(),
-        etcd=etcd,
-        pause=CancellablePause(context.cancellation),
-        journal=recovery_journal(
-            journal_store, cluster, state_dir=state_dir, read_only=False, trust_unsigned=trust_unsigned
-        ),
-        workspaces=LocalWorkDirectories(recoveries_dir(state_dir, cluster)),
-        control_plane=control_plane,
-        talos=tools.fleet if on_talos else None,
-        read_config_files=partial(user_config_files, target),
-        kubernetes=api_server,
-        volumes=partial(volumes, pods) if pods is not None else None,
-        has_store=archive is not None,
-        no_store_writes=no_store_writes,
-        limits=recovery_limits(target),
-        unselected_stores=unselected_stores,
-    )

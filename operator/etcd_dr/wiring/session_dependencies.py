@@ -21,17 +21,17 @@ from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.programs import EtcdPrograms
-from etcd_dr.wiring.new_members import with_new_members
+from etcd_dr.wiring.execution import recovery_ports
+from etcd_dr.wiring.kubeadm.new_members import with_new_members
+from etcd_dr.wiring.kubeadm.renewed_certificate import with_renewed_certificate
 from etcd_dr.wiring.recovery import (
     assess_ports,
     find_differences,
     is_driven_by_talos,
     journal_sources,
     recovery_journal,
-    recovery_ports,
 )
-from etcd_dr.wiring.renewed_certificate import with_renewed_certificate
-from etcd_dr.wiring.talos_machines import with_recovered_nodes
+from etcd_dr.wiring.talos.machines import with_recovered_nodes
 from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_encoder, make_scan_request
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.external_backups.scan import BackupScanRequest, ExternalBackupDependencies
@@ -41,7 +41,7 @@ from etcd_dr.workflows.recovery.plan import AssessPorts
 from etcd_dr.workflows.recovery.session import (
     RecoverySession,
 )
-from etcd_dr.workflows.recovery.talos_member_data import CopyCache, read_talos_data
+from etcd_dr.workflows.talos.member_data import CopyCache, read_talos_data
 
 
 class ConfiguredSessionDependencies:
@@ -132,7 +132,7 @@ class ConfiguredSessionDependencies:
         return with_new_members(target, plan, session.control_plane)
 
     def is_statefulset_held(self, section: PodsSection) -> bool:
-        from etcd_dr.adapters.kubernetes.statefulset import open_statefulset  # loads the kubernetes library
+        from etcd_dr.adapters.pods.statefulset import open_statefulset  # loads the kubernetes library
 
         with closing(open_statefulset(section)) as api:
             statefulset = api.statefulset()

@@ -39,7 +39,7 @@ from etcd_dr.workflows.dependencies import ensure_configured
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.codec.envelope import EnvelopeDecoder, EnvelopeEncoder
-    from etcd_dr.adapters.platforms.shell import Shell
+    from etcd_dr.adapters.nodes.shell import Shell
     from etcd_dr.ports.encryption_at_rest import ConfiguredKeys
     from etcd_dr.ports.keys import KeyClient
     from etcd_dr.ports.programs import EtcdPrograms, MemberHost, Restorer
@@ -265,7 +265,7 @@ def _companion_request(target: Target, context: Context) -> CompanionRequest | N
 
 
 def _open_node_shell(section: ControlPlaneSection, context: Context, name: str) -> Shell:
-    from etcd_dr.adapters.platforms.this_host import open_shell
+    from etcd_dr.adapters.nodes.this_host import open_shell
 
     return open_shell(next(node for node in section.nodes if node.name == name), section.ssh, context.cancellation)
 

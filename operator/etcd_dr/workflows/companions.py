@@ -20,10 +20,10 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.config.cluster import ControlPlaneFilesSection
 from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.kubeadm.kubelet_settings import KUBELET_FILES
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.etcd_service import UNIT_FILE
 from etcd_dr.domain.nodes.keys import fingerprint_node_files
-from etcd_dr.domain.nodes.kubelet_settings import KUBELET_FILES
 from etcd_dr.domain.snapshots.companions import (
     CompanionFile,
     CompanionLimits,

@@ -32,12 +32,12 @@ from typing import Any
 import yaml
 
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.platforms.local import open_local
-from etcd_dr.adapters.platforms.node import NodeGroup
-from etcd_dr.adapters.platforms.selection import open_nodes
+from etcd_dr.adapters.nodes.local import open_local
+from etcd_dr.adapters.nodes.node import NodeGroup
 from etcd_dr.adapters.processes import find_process
 from etcd_dr.adapters.programs import start_child
 from etcd_dr.config.connections import ControlPlaneSection
+from etcd_dr.wiring.platforms import open_nodes
 from real.peers import crictl, kubelet, systemctl, systemd
 from real.peers.local_cluster import LocalCluster
 from real.peers.sshd import Sshd, SshdProgram

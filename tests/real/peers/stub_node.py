@@ -10,10 +10,10 @@ import pytest
 import yaml
 
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.platforms.kubernetes_pods import KubernetesNode
-from etcd_dr.adapters.platforms.shell import LocalShell
-from etcd_dr.adapters.platforms.static_pod import StaticPodService
-from etcd_dr.adapters.platforms.systemd import SystemdService
+from etcd_dr.adapters.kubeadm.kubernetes_pods import KubernetesNode
+from etcd_dr.adapters.kubeadm.static_pod import StaticPodService
+from etcd_dr.adapters.nodes.shell import LocalShell
+from etcd_dr.adapters.systemd.service import SystemdService
 from etcd_dr.config.connections import StaticPodSection, SystemdSection
 from etcd_dr.domain.nodes.report import NodeReport
 

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from builders.planning import ALL_MEMBERS, PlanningHarness
+from etcd_dr.domain.kubeadm.node_fixes import with_node_fixes
 from etcd_dr.domain.nodes.api_server_setup import ApiServerSetup
 from etcd_dr.domain.nodes.etcd import SettingsTrial
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.nodes.report import UnitState, UnmetNeeds
-from etcd_dr.domain.recovery.node_fixes import with_node_fixes
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.stale_state import RecordedNode, StaleKubernetesState
 from etcd_dr.workflows.recovery.separate_nodes import find_obstacles

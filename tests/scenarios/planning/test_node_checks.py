@@ -12,12 +12,14 @@ from builders.planning import ALL_MEMBERS, PlanningHarness
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
+from etcd_dr.domain.kubeadm.node_fixes import with_node_fixes
+from etcd_dr.domain.kubeadm.steps import MoveDuplicateManifests, RenewCertificates, StartStoppedKubelet
 from etcd_dr.domain.nodes.environment import ENCRYPTION_KEYS_MISSING, EnvironmentDifference
 from etcd_dr.domain.nodes.report import NodeReport, PodManifest, UnitState
 from etcd_dr.domain.recovery import node_checks, steps
 from etcd_dr.domain.recovery.needs import CHECKED_FINDINGS, needs_by_node
-from etcd_dr.domain.recovery.node_fixes import with_node_fixes
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.errors import UsageError
 from fakes.host_observations import (
     HOST_EXAMPLES,
@@ -33,9 +35,9 @@ from fakes.host_observations import (
 
 EXPIRED_PEER: dict[str, Any] = {"certificates": certificates(3, peer_cert_file={"not_after": YESTERDAY})}
 FIXABLE: dict[type[steps.NodeFix], dict[str, Any]] = {
-    steps.RenewCertificates: {**EXPIRED_PEER, "signing_keys": frozenset({f"{PKI}/ca.key"})},
-    steps.MoveDuplicateManifests: {"manifests": pod_manifests(3, PodManifest("api.bak", "kube-apiserver"))},
-    steps.StartStoppedKubelet: {"kubelet": UnitState("kubelet.service", exists=True, active="inactive")},
+    RenewCertificates: {**EXPIRED_PEER, "signing_keys": frozenset({f"{PKI}/ca.key"})},
+    MoveDuplicateManifests: {"manifests": pod_manifests(3, PodManifest("api.bak", "kube-apiserver"))},
+    StartStoppedKubelet: {"kubelet": UnitState("kubelet.service", exists=True, active="inactive")},
 }
 FAILURES = {
     "restore": lambda planning: planning.wipe(*ALL_MEMBERS),
@@ -154,13 +156,13 @@ def test_every_combination_of_fixable_problems_is_fixed_in_time(planning: Planni
         assert_fixes_are_timely([step for step in fixed.steps if step.node == "cp3"])
 
 
-def assert_fixes_are_timely(node_steps: list[steps.Step]) -> None:
+def assert_fixes_are_timely(node_steps: list[Step]) -> None:
     def phases(*types: type) -> list[int]:
         return [step.phase for step in node_steps if isinstance(step, types)]
 
     changes = phases(steps.FenceWriters, steps.StopEtcd, steps.StartEtcd)
-    assert all(phase < min(changes) for phase in phases(steps.RenewCertificates, steps.MoveDuplicateManifests))
-    for phase in phases(steps.StartStoppedKubelet):  # The kubelet must not start etcd with the old data.
+    assert all(phase < min(changes) for phase in phases(RenewCertificates, MoveDuplicateManifests))
+    for phase in phases(StartStoppedKubelet):  # The kubelet must not start etcd with the old data.
         assert max(phases(steps.SetDataAside, steps.PlaceData), default=-1) < phase < min(phases(steps.StartEtcd))
 
 
@@ -170,7 +172,7 @@ def assert_fixes_are_timely(node_steps: list[steps.Step]) -> None:
         pytest.param(node(3, **EXPIRED_PEER), id="no CA key"),
         pytest.param(
             replace(
-                spoiled_node(steps.RenewCertificates),
+                spoiled_node(RenewCertificates),
                 certificates=certificates(3, peer_cert_file={"not_after": YESTERDAY, "authority": "beef"}),
             ),
             id="another CA",

@@ -13,13 +13,18 @@ from builders.planning_result import (
     phase,
 )
 from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.kubeadm.steps import (
+    AwaitApiServer,
+    AwaitNodes,
+    RestartKubelet,
+    StartFirstApiServer,
+    VerifyKubernetes,
+)
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.steps import (
     AcceptClusterId,
-    AwaitApiServer,
     AwaitCluster,
-    AwaitNodes,
     BuildData,
     CheckNewWrites,
     CompactHistory,
@@ -31,16 +36,13 @@ from etcd_dr.domain.recovery.steps import (
     ManualStep,
     PlaceData,
     Preflight,
-    RestartKubelet,
     SetDataAside,
     StageData,
     StartEtcd,
-    StartFirstApiServer,
     StopEtcd,
     TakeSnapshot,
     UploadSource,
     VerifyCluster,
-    VerifyKubernetes,
 )
 
 GIB = 1 << 30

@@ -7,23 +7,20 @@ import pytest
 from builders.planning import ALL_MEMBERS, LogLine, PlanningHarness
 from builders.planning_result import assert_consecutive_phases, concurrently, phase
 from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.kubeadm.steps import AwaitApiServer, AwaitNodes, RestartKubelet, VerifyKubernetes
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.steps import (
-    AwaitApiServer,
     AwaitCluster,
-    AwaitNodes,
     CompactHistory,
     DefragmentMember,
     DisarmAlarms,
     ManualStep,
     Preflight,
-    RestartKubelet,
     StartEtcd,
     TakeSnapshot,
     UpdatePeerUrls,
     VerifyCluster,
-    VerifyKubernetes,
 )
 
 

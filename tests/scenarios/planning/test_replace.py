@@ -5,19 +5,17 @@ from __future__ import annotations
 from builders.planning import PlanningHarness, member_id, peer_urls_of
 from builders.planning_result import assert_contains_in_order, assert_step_order, concurrently, phase
 from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.kubeadm.steps import AwaitApiServer, AwaitNodes, RestartKubelet
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.steps import (
     AddLearner,
-    AwaitApiServer,
     AwaitCluster,
-    AwaitNodes,
     FenceWriters,
     LiftFence,
     Preflight,
     PromoteLearner,
     RemoveMember,
-    RestartKubelet,
     SetDataAside,
     StartEtcd,
     StopEtcd,

@@ -7,20 +7,10 @@ import pytest
 from builders.planning import ALL_MEMBERS, CLUSTER_ID, PlanningHarness, member_id, peer_urls_of
 from builders.planning_result import assert_contains_in_order, concurrently, phase, suggested_commands
 from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.kubeadm.steps import AwaitApiServer, AwaitNodes, RestartKubelet, VerifyKubernetes
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.steps import (
-    AwaitApiServer,
-    AwaitCluster,
-    AwaitNodes,
-    ManualStep,
-    Preflight,
-    RestartKubelet,
-    StartEtcd,
-    TakeSnapshot,
-    VerifyCluster,
-    VerifyKubernetes,
-)
+from etcd_dr.domain.recovery.steps import AwaitCluster, ManualStep, Preflight, StartEtcd, TakeSnapshot, VerifyCluster
 
 
 def test_starts_all_stopped_members_and_expects_the_original_cluster_id(planning: PlanningHarness) -> None:

@@ -12,14 +12,14 @@ from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.domain.nodes.disk_space import required_free_bytes
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos import MountUsage
 from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberVerdict, NodeInspection, QuorumStatus
 from etcd_dr.domain.recovery.assessor import assess
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation, build_new_cluster_candidates
 from etcd_dr.domain.recovery.planner import build_plan, propose_candidates
-from etcd_dr.domain.recovery.steps import TalosVerifyCluster
 from etcd_dr.domain.snapshots.selection import AtTime
+from etcd_dr.domain.talos.node_state import MountUsage
+from etcd_dr.domain.talos.steps import TalosVerifyCluster
 from etcd_dr.errors import NothingPossible
 from fakes.catalog import catalog_of, snapshot, with_manifest
 from fakes.talos_observations import ETCD_UNRESPONSIVE, NOW, PREPARING, etcd_service, node

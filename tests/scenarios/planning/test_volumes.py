@@ -13,24 +13,14 @@ import pytest
 from builders.planning import DataChanges, PlanningHarness
 from builders.planning_result import assert_consecutive_phases, assert_contains_in_order, phase
 from etcd_dr.adapters.journal import DirectoryJournal, LocalWorkDirectories
-from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
-from etcd_dr.adapters.kubernetes.volumes import StatefulSetVolumes
-from etcd_dr.domain.nodes.statefulset import ABANDONED_ANNOTATION
+from etcd_dr.adapters.pods.statefulset import StatefulSetApi
+from etcd_dr.adapters.pods.volumes import StatefulSetVolumes
+from etcd_dr.domain.pods.statefulset import ABANDONED_ANNOTATION
+from etcd_dr.domain.pods.steps import AbandonVolumes, BindVolume, CheckVolumes, ReserveVolume
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.steps import (
-    AbandonVolumes,
-    AwaitCluster,
-    BindVolume,
-    CheckVolumes,
-    Preflight,
-    ReserveVolume,
-    SetDataAside,
-    StartEtcd,
-    StopEtcd,
-    VerifyCluster,
-)
+from etcd_dr.domain.recovery.steps import AwaitCluster, Preflight, SetDataAside, StartEtcd, StopEtcd, VerifyCluster
 from etcd_dr.errors import StepFailed
 from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.run import abort_recovery, resume_recovery, run_plan

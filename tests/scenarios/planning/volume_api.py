@@ -12,7 +12,7 @@ from typing import Any
 from builders.planning import PlanningHarness
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.statefulset import ABANDONED_ANNOTATION
+from etcd_dr.domain.pods.statefulset import ABANDONED_ANNOTATION
 from etcd_dr.errors import ApiUnreachable, Failure, ResourceMissing
 from fakes.control_plane import FakeNode
 from fakes.statefulset import Document, StatefulSetDocuments

@@ -9,7 +9,7 @@ import pytest
 
 from etcd_dr.adapters.companions import LocalCompanionSource, NodeCompanionSource, _read_small_files
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.platforms.shell import LocalShell
+from etcd_dr.adapters.nodes.shell import LocalShell
 from etcd_dr.domain.snapshots.companions import CompanionLimits
 from etcd_dr.errors import Cancelled
 from etcd_dr.ports.files import CompanionSource, GatheredFiles

@@ -9,8 +9,8 @@ import pytest
 
 from builders.config_text import CONFIG, NODES, parse, parse_error, with_cluster_setting
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.platforms.shell import LocalShell, NodeSession
-from etcd_dr.adapters.platforms.static_pod import StaticPodService
+from etcd_dr.adapters.kubeadm.static_pod import StaticPodService
+from etcd_dr.adapters.nodes.shell import LocalShell, NodeSession
 from etcd_dr.config.connections import ControlPlaneSection
 from etcd_dr.config.load import load_config
 from etcd_dr.errors import ConfigError

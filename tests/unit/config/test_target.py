@@ -19,7 +19,7 @@ from etcd_dr.config.load import parse_config
 from etcd_dr.config.model import Config
 from etcd_dr.config.target import Target
 from etcd_dr.errors import ConfigError, EtcdDrError, UsageError
-from etcd_dr.wiring.recovery import recovery_limits
+from etcd_dr.wiring.execution import recovery_limits
 from etcd_dr.workflows.recovery.execution import TALOS_LIMITS, RecoveryLimits
 
 ETCD = "etcd: {endpoints: [https://m1:1], cacert: /ca}"

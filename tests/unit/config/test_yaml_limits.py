@@ -11,9 +11,9 @@ import pytest
 
 import etcd_dr
 from etcd_dr.adapters.etcd_settings import EtcdConfigFile, parse_distribution_config
+from etcd_dr.adapters.kubeadm.manifest import ManifestUnreadable, read_manifest
 from etcd_dr.adapters.kubernetes.encryption import read_encryption_config
 from etcd_dr.adapters.kubernetes.login import open_api, open_server
-from etcd_dr.adapters.platforms.manifest import ManifestUnreadable, read_manifest
 from etcd_dr.adapters.talos.talosconfig import read_talosconfig
 from etcd_dr.config.load import load_config, parse_config
 from etcd_dr.config.yaml_reader import read_yaml

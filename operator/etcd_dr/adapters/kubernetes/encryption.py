@@ -33,11 +33,11 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 from cryptography.hazmat.primitives.padding import PKCS7
 
 from etcd_dr.adapters.local_files import read_user_file
-from etcd_dr.domain.nodes import talos_secrets
 from etcd_dr.domain.nodes.kms import DataKeys, KmsProvider, KmsValue
-from etcd_dr.domain.nodes.talos_documents import SopsEncryptedError
 from etcd_dr.domain.objects.stored import StoredObject, read_object
 from etcd_dr.domain.snapshots.key_files import ENCRYPTED_PREFIXES, key_entries, kms_providers
+from etcd_dr.domain.talos import secrets as talos_secrets
+from etcd_dr.domain.talos.config_documents import SopsEncryptedError
 from etcd_dr.domain.yaml_loader import LimitedLoader, exceeded_limit, load_documents
 from etcd_dr.errors import ConfigError, DecryptionFailed, EtcdDrError
 from etcd_dr.hints import ShellCommand, hint

@@ -22,7 +22,7 @@ from pydantic import ValidationError
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi, ResourceWatch
 from etcd_dr.adapters.kubernetes.fields import parse_time, without_empty
-from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
+from etcd_dr.adapters.pods.statefulset import StatefulSetApi
 from etcd_dr.documents.requests import DrillResourceResult, SnapshotResourceResult
 from etcd_dr.domain.operator.recovery_fields import RecoveryResourceDetails, RecoverySpec
 from etcd_dr.domain.operator.requests import (

@@ -8,9 +8,9 @@ from pathlib import Path
 
 from etcd_dr.adapters.local_files import read_user_file
 from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
-from etcd_dr.domain.nodes.talos_config import parse_machine_config
-from etcd_dr.domain.nodes.talos_documents import NotMachineConfigError, SopsEncryptedError, unwrap_resource
-from etcd_dr.domain.nodes.talos_secrets import fingerprint_machine_config, read_authority
+from etcd_dr.domain.talos.config_documents import NotMachineConfigError, SopsEncryptedError, unwrap_resource
+from etcd_dr.domain.talos.machine_config import parse_machine_config
+from etcd_dr.domain.talos.secrets import fingerprint_machine_config, read_authority
 from etcd_dr.domain.text import as_utf8, format_size
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import ShellCommand, hint

@@ -29,7 +29,7 @@ from etcd_dr.adapters.connection_diagnosis import (
 from etcd_dr.adapters.loop_thread import LoopClosed, LoopThread
 from etcd_dr.adapters.talos.proto import common_pb2
 from etcd_dr.adapters.talos.talosconfig import NodeAddress, TalosContext, create_tls_context, parse_client_identity
-from etcd_dr.domain.nodes.talos import missing_role
+from etcd_dr.domain.talos.node_state import missing_role
 from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.errors import AccessDenied, EtcdError, MemberTimeout, MemberUnreachable, TlsRefused
 from etcd_dr.hints import ShellCommand, hint

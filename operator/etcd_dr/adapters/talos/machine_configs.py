@@ -6,9 +6,9 @@ from contextlib import closing
 from dataclasses import dataclass
 
 from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
-from etcd_dr.domain.nodes.talos_config import companion_host
 from etcd_dr.domain.snapshots.companions import CompanionFile, CompanionLimits, companion_name
 from etcd_dr.domain.snapshots.manifest import MissingCompanion
+from etcd_dr.domain.talos.machine_config import companion_host
 from etcd_dr.errors import ConfigError, EtcdError
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
 from etcd_dr.ports.files import GatheredFiles

@@ -26,10 +26,10 @@ from etcd_dr.adapters.talos.connection import NodeConnection
 from etcd_dr.adapters.talos.node import GrpclibTalosNode
 from etcd_dr.adapters.talos.proto import machine_grpc, machine_pb2
 from etcd_dr.adapters.talos.talosconfig import NodeAddress
-from etcd_dr.domain.nodes import talos_maintenance
-from etcd_dr.domain.nodes.talos import MACHINE_STATUS, ResourceKind, TalosVersion, mapping_or_empty
-from etcd_dr.domain.nodes.talos_documents import redact_error
-from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine, Specs
+from etcd_dr.domain.talos import maintenance as talos_maintenance
+from etcd_dr.domain.talos.config_documents import redact_error
+from etcd_dr.domain.talos.maintenance import MaintenanceMachine, Specs
+from etcd_dr.domain.talos.node_state import MACHINE_STATUS, ResourceKind, TalosVersion, mapping_or_empty
 from etcd_dr.errors import EtcdError, TlsRefused
 from etcd_dr.ports.context import Clock
 

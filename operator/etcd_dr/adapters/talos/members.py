@@ -47,14 +47,14 @@ from etcd_dr.domain.members.observation import (
     MemberMetrics,
     ProbeResult,
 )
-from etcd_dr.domain.nodes.talos import (
+from etcd_dr.domain.snapshots.stream import StreamCheck
+from etcd_dr.domain.talos.node_state import (
     ETCD_SPEC,
     MACHINE_TYPE,
     TalosRole,
     etcd_quota_bytes,
     extra_flags,
 )
-from etcd_dr.domain.snapshots.stream import StreamCheck
 from etcd_dr.errors import AccessDenied, ConfigError, EtcdError, Failure
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.etcd import EtcdConnector, EtcdMember, SnapshotStream

@@ -23,8 +23,9 @@ from etcd_dr.adapters.talos.proto import common_pb2, machine_grpc, machine_pb2, 
 from etcd_dr.adapters.talos.stream import TalosStream
 from etcd_dr.domain.cluster import Alarm, Member, MemberStatus
 from etcd_dr.domain.members.observation import ClockReading
-from etcd_dr.domain.nodes.platforms import talosctl
-from etcd_dr.domain.nodes.talos import (
+from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS
+from etcd_dr.domain.talos.advice import talosctl
+from etcd_dr.domain.talos.node_state import (
     MACHINE_CONFIG,
     FileEntry,
     MountUsage,
@@ -34,7 +35,6 @@ from etcd_dr.domain.nodes.talos import (
     TalosResource,
     TalosVersion,
 )
-from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS
 from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.domain.yaml_loader import load_yaml
 from etcd_dr.errors import AccessDenied, EtcdError, MemberTimeout

@@ -39,7 +39,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from etcd_dr.adapters.connections import describe_certificate
 from etcd_dr.adapters.local_files import memory_file, read_user_file
 from etcd_dr.domain.members.observation import Certificate, CertificateRole
-from etcd_dr.domain.nodes.talos import API_PORT, TalosRole
+from etcd_dr.domain.talos.node_state import API_PORT, TalosRole
 from etcd_dr.domain.text import as_utf8, join_host_port
 from etcd_dr.domain.yaml_loader import exceeded_limit, load_yaml
 from etcd_dr.errors import ConfigError

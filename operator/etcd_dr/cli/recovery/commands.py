@@ -49,8 +49,8 @@ from etcd_dr.cli.recovery.result_pages import (
     status_table,
 )
 from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
-from etcd_dr.cli.recovery.talos_nodes import confirm_new_fingerprints
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
+from etcd_dr.cli.talos.new_machines import confirm_new_fingerprints
 from etcd_dr.documents.recovery import (
     AssessmentDocument,
     CurrentQuorumDocument,
@@ -58,6 +58,7 @@ from etcd_dr.documents.recovery import (
     RecoveryStatusDocument,
     ReleasedLockDocument,
 )
+from etcd_dr.domain.kubeadm.steps import CheckMachines
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.journal import (
@@ -70,7 +71,6 @@ from etcd_dr.domain.recovery.journal import (
 from etcd_dr.domain.recovery.method_choice import NO_CHOICE, RecoveryChoice, unattended_recovery_hint
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.source_choice import format_restore_point_flags
-from etcd_dr.domain.recovery.steps import CheckMachines
 from etcd_dr.errors import FileUnreadable, NoUsableMember, RecoveryError, UsageError
 from etcd_dr.hints import ShellCommand, format_flags, hint
 from etcd_dr.workflows.journal.status import read_recoveries, read_recovery

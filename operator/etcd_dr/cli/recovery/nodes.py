@@ -6,13 +6,13 @@ import os
 from collections.abc import Collection, Sequence
 from functools import cache, partial
 
-from etcd_dr.adapters.platforms.this_host import is_container, is_own_address
+from etcd_dr.adapters.nodes.this_host import is_container, is_own_address
 from etcd_dr.cli.detection import combine_errors, detect_for_recovery, managed_cluster_error
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen, draw
 from etcd_dr.cli.recovery.api_servers import discover_api_servers, separate_api_servers
 from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
-from etcd_dr.cli.recovery.talos_nodes import find_talos_nodes, with_default_talosconfig
+from etcd_dr.cli.talos.new_machines import find_talos_nodes, with_default_talosconfig
 from etcd_dr.cli.wait_notices import WaitNotices
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, MemberListEntry, hosts_of, is_pod_hostname, routable_hosts

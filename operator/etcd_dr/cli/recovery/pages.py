@@ -29,7 +29,7 @@ from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
-from etcd_dr.domain.nodes.owners import pause_hints
+from etcd_dr.domain.pods.owners import pause_hints
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     MemberAssessment,
@@ -43,7 +43,8 @@ from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.recovery.losses import Loss, describe_loss
 from etcd_dr.domain.recovery.node_checks import check_environment
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.steps import ManualStep, NodeFix, Step
+from etcd_dr.domain.recovery.steps import ManualStep, NodeFix
+from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.text import (
     format_count,
     format_duration,

@@ -16,14 +16,14 @@ from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen, draw, table
 from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
-from etcd_dr.cli.recovery.talos_nodes import with_default_talosconfig
+from etcd_dr.cli.talos.new_machines import with_default_talosconfig
 from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import Cancelled, EtcdDrError
 from etcd_dr.wiring.recovery import recovery_journal
-from etcd_dr.wiring.talos_machines import connect_for_recovery
+from etcd_dr.wiring.talos.machines import connect_for_recovery
 from etcd_dr.workflows.recovery.session import RecoverySession
 
 _DIAGNOSTIC_COMMANDS = ("doctor", "status", "status health")

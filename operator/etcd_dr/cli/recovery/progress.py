@@ -10,21 +10,13 @@ from threading import Lock
 from etcd_dr.cli.output import Screen, draw, fit_on_line, hint_block
 from etcd_dr.cli.recovery.pages import merge_similar, step_label
 from etcd_dr.cli.wait_notices import WaitNotices
+from etcd_dr.domain.kubeadm.steps import AwaitApiServer, AwaitNodes, StartFirstApiServer, VerifyKubernetes
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.phases import ACTIVITIES, group_into_phases
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.steps import (
-    AwaitApiServer,
-    AwaitJoined,
-    AwaitMembersStep,
-    AwaitNodes,
-    ManualStep,
-    PromoteLearner,
-    StartFirstApiServer,
-    Step,
-    TalosAwaitReady,
-    VerifyKubernetes,
-)
+from etcd_dr.domain.recovery.steps import AwaitJoined, AwaitMembersStep, ManualStep, PromoteLearner
+from etcd_dr.domain.recovery.stored_steps import Step
+from etcd_dr.domain.talos.steps import TalosAwaitReady
 from etcd_dr.domain.text import escape_unprintable, format_duration
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.hints import problem_summary

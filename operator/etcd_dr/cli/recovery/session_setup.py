@@ -40,7 +40,7 @@ from etcd_dr.wiring.members import open_control_plane
 from etcd_dr.wiring.recovery import is_driven_by_talos
 from etcd_dr.wiring.session_dependencies import ConfiguredSessionDependencies
 from etcd_dr.wiring.stores import layout_of
-from etcd_dr.wiring.talos_machines import connect_for_recovery
+from etcd_dr.wiring.talos.machines import connect_for_recovery
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.nodes.absent_machines import AbsentMachines
 from etcd_dr.workflows.recovery.session import RecoverySession, require_tls_verification

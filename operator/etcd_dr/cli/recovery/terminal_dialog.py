@@ -15,7 +15,7 @@ from itertools import groupby
 from pathlib import Path
 
 from etcd_dr.cli.output import PageElement, draw, hint_block
-from etcd_dr.cli.recovery.hold import BLOCKING_EXPLANATION
+from etcd_dr.cli.pods.block_pods import BLOCKING_EXPLANATION
 from etcd_dr.cli.recovery.pages import (
     as_sentence,
     assessment_page,
@@ -34,14 +34,14 @@ from etcd_dr.cli.recovery.pages import (
 )
 from etcd_dr.cli.recovery.progress import show_progress
 from etcd_dr.cli.recovery.prompts import Prompter
-from etcd_dr.cli.recovery.talos_nodes import raise_if_unconfirmed, show_fingerprints
 from etcd_dr.cli.snapshots.parameters import RestorePointOptions
 from etcd_dr.cli.snapshots.selection import parse_choice
+from etcd_dr.cli.talos.new_machines import raise_if_unconfirmed, show_fingerprints
 from etcd_dr.cli.wait_notices import WaitNotices
 from etcd_dr.domain.findings import Finding
+from etcd_dr.domain.kubeadm.machine_findings import MACHINE_WARNINGS
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, QuorumStatus, UserDeclaration
 from etcd_dr.domain.recovery.candidate import ROUTINE_REASONS, Ambiguity, Candidate, RestoreAlternative
-from etcd_dr.domain.recovery.machine_findings import MACHINE_WARNINGS
 from etcd_dr.domain.recovery.method_choice import undeclared_members
 from etcd_dr.domain.recovery.node_checks import IGNORABLE_CHECKS
 from etcd_dr.domain.recovery.plan import Plan

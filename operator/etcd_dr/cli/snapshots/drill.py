@@ -38,8 +38,8 @@ from etcd_dr.domain.text import format_count, format_duration, format_timestamp
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import Busy, ProofFailed
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.wiring.members import current_machine_configs
 from etcd_dr.wiring.recovery import find_differences
+from etcd_dr.wiring.snapshot_files import current_machine_configs
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.readiness.settings import remote_stores

@@ -12,7 +12,7 @@ from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
 from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, Observation, ProbeResult
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, evaluate_quorum
 from etcd_dr.domain.nodes.platforms import Platform, get_platform
-from etcd_dr.domain.nodes.statefulset import StatefulSetReport
+from etcd_dr.domain.pods.statefulset import StatefulSetReport
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.thresholds import Thresholds
 

@@ -13,8 +13,8 @@ from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.statefulset import StatefulSetReport
-from etcd_dr.domain.nodes.talos import TalosReport
+from etcd_dr.domain.pods.statefulset import StatefulSetReport
+from etcd_dr.domain.talos.node_state import TalosReport
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from etcd_dr.domain.nodes.talos import DATA_DIRECTORY, TalosReport
+from etcd_dr.domain.talos.node_state import DATA_DIRECTORY, TalosReport
 
 WAL_BYTES = 64 << 20
 """The size of a WAL file, which etcd preallocates (server/storage/wal, SegmentSizeBytes)."""

@@ -12,8 +12,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Self
 
+from etcd_dr.domain.kubeadm.settings import replace_address
 from etcd_dr.domain.nodes.discovery import routable_hosts
-from etcd_dr.domain.nodes.kubeadm import replace_address
 
 UNIT = "etcd.service"
 UNIT_FILE = f"/etc/systemd/system/{UNIT}"

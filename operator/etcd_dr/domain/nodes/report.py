@@ -19,11 +19,11 @@ from etcd_dr.domain.members.observation import NOT_PROBED, ClockReading, ProbeRe
 from etcd_dr.domain.nodes.api_server_setup import ApiServerSetup
 from etcd_dr.domain.nodes.etcd import ConfigFileFault, DataState, LaunchConfig, MissingDisk
 from etcd_dr.domain.nodes.misplaced_manifests import choose_manifest
-from etcd_dr.domain.nodes.owners import OwningController
-from etcd_dr.domain.nodes.statefulset import StatefulSetReport
-from etcd_dr.domain.nodes.talos import DATA_DIRECTORY, TalosReport, mapping_or_empty, talos_launch
-from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine
+from etcd_dr.domain.pods.owners import OwningController
+from etcd_dr.domain.pods.statefulset import StatefulSetReport
 from etcd_dr.domain.stored_membership import StoredMembers, raft_members_in_log
+from etcd_dr.domain.talos.maintenance import MaintenanceMachine
+from etcd_dr.domain.talos.node_state import DATA_DIRECTORY, TalosReport, mapping_or_empty, talos_launch
 from etcd_dr.errors import Failure
 from etcd_dr.hints import ROOT_SHELL, ShellCommand, hint
 

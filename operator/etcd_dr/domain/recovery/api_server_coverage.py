@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
+from etcd_dr.domain.kubeadm.steps import VerifyKubernetes
 from etcd_dr.domain.nodes.discovery import hosts_of
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery import steps
@@ -50,7 +51,7 @@ def with_api_server_coverage(plan: Plan, assessment: Assessment) -> Plan:
         if node.node in fenced
     ]
     reasons = dict(_find_uncontrolled(assessment, fenced, replaced=plan.new_machines.values()))
-    has_check = any(isinstance(step, steps.VerifyKubernetes) for step in plan.steps)
+    has_check = any(isinstance(step, VerifyKubernetes) for step in plan.steps)
     is_unverified = assessment.kubernetes.has_data and not has_check
 
     warnings = []

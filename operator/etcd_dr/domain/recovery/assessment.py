@@ -26,18 +26,18 @@ from etcd_dr.domain.members.cluster_view import is_leaderless
 from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, Observation, ProbeResult
 from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
-from etcd_dr.domain.nodes.owners import OwningController
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.statefulset import StatefulSetReport
-from etcd_dr.domain.nodes.talos import TalosReport
-from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine
+from etcd_dr.domain.pods.owners import OwningController
+from etcd_dr.domain.pods.statefulset import StatefulSetReport
 from etcd_dr.domain.recovery.record_samples import RecordSample
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.registered_api_servers import RegisteredApiServer
 from etcd_dr.domain.snapshots.revision_bump import WrittenRevisions, revisions_between
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
+from etcd_dr.domain.talos.maintenance import MaintenanceMachine
+from etcd_dr.domain.talos.node_state import TalosReport
 from etcd_dr.domain.text import format_count
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.errors import AccessDenied, TlsRefused

@@ -45,7 +45,6 @@ from etcd_dr.domain.recovery.regressions import (
 )
 from etcd_dr.domain.recovery.shared_history import classify_histories
 from etcd_dr.domain.recovery.store_ownership import evaluate_store_ownership, find_unrelated_cluster_ids
-from etcd_dr.domain.recovery.talos_machines import skip_if_declared_lost
 from etcd_dr.domain.recovery.versions import most_common_version
 from etcd_dr.domain.snapshots.deletion_advice import describe_location, restore_hint
 from etcd_dr.domain.snapshots.evaluation import hidden_warnings
@@ -53,6 +52,7 @@ from etcd_dr.domain.snapshots.mass_deletion import MassDeletionThresholds, find_
 from etcd_dr.domain.snapshots.revision_bump import highest_logged, written_range, written_ranges
 from etcd_dr.domain.snapshots.timeline import ACCEPT_HINT
 from etcd_dr.domain.stored_membership import RoleEvidence
+from etcd_dr.domain.talos.new_machines import skip_if_declared_lost
 from etcd_dr.domain.text import format_count
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import AccessDenied, ConfigError, MemberNotAsked, TlsRefused, UsageError

@@ -16,12 +16,13 @@ from types import MappingProxyType
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.nodes.platforms import RESTART_KUBELET, get_platform, new_node_command, wipe_etcd_command
-from etcd_dr.domain.recovery import talos_machines
+from etcd_dr.domain.nodes.platforms import get_platform, new_node_command
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
 from etcd_dr.domain.recovery.new_cluster import NewClusterSpec, writers_by_node
 from etcd_dr.domain.recovery.plan import API_SERVER, api_server_nodes
-from etcd_dr.domain.recovery.talos import fallback_wipe_labels
+from etcd_dr.domain.talos import new_machines as talos_machines
+from etcd_dr.domain.talos.advice import RESTART_KUBELET, wipe_etcd_command
+from etcd_dr.domain.talos.methods import fallback_wipe_labels
 from etcd_dr.hints import ShellCommand, fill_hint, hint
 
 _EXCLUDED_NODE_HINT = hint(

@@ -22,11 +22,11 @@ from typing import Any
 
 import yaml
 
+from etcd_dr.domain.kubeadm.manifest_edits import PodSpec
+from etcd_dr.domain.kubeadm.settings import replace_address
 from etcd_dr.domain.kubernetes_version import is_same_version, minor_releases, sorted_versions
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.installation import Installation
-from etcd_dr.domain.nodes.kubeadm import replace_address
-from etcd_dr.domain.nodes.manifest_edits import PodSpec
 from etcd_dr.domain.objects.components import ClusterComponents
 from etcd_dr.domain.objects.pod_spec import with_stored_fields
 from etcd_dr.domain.recovery.plan import API_SERVER

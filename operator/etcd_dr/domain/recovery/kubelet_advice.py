@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
+from etcd_dr.domain.kubeadm.kubelet_settings import parse_config_file, parse_kubelet_flags
 from etcd_dr.domain.kubernetes_version import minor_number, minor_release
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.installation import KUBELET_CONFIG_FILE, KUBELET_FLAGS_FILE, Installation
-from etcd_dr.domain.nodes.kubelet_settings import parse_config_file, parse_kubelet_flags
 from etcd_dr.domain.recovery.former_manifests import RestoredControlPlane, advertised_address, is_same_node
 from etcd_dr.domain.recovery.version_advice import group_by_value
 from etcd_dr.domain.recovery.version_comparison import VersionComparison

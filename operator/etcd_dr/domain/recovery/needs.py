@@ -10,7 +10,32 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
+from etcd_dr.domain.kubeadm.steps import (
+    AwaitApiServer,
+    AwaitNodes,
+    CheckMachines,
+    DeleteNodes,
+    InitControlPlane,
+    JoinControlPlane,
+    MarkNode,
+    MoveDuplicateManifests,
+    PrepareMachine,
+    RecordNodes,
+    RelaxWebhooks,
+    RenewCertificates,
+    RestartKubelet,
+    RestoreWebhooks,
+    StageManifests,
+    StartFirstApiServer,
+    StartKubelet,
+    StartStoppedKubelet,
+    SwitchManifests,
+    UpdateEndpoint,
+    VerifyKubernetes,
+    VerifyVersions,
+)
 from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.stored_steps import Step
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,9 +113,9 @@ STEP_NEEDS: Mapping[type[steps.PlanStep], Needs] = {
     steps.FetchSurvivor: _SHELL | _programs("sha256sum"),
     # A new cluster uses the peer URLs from the nodes' settings, so the certificates must be valid for them.
     steps.BuildData: _without("cert.names", "cert.authorities_differ"),
-    steps.MoveDuplicateManifests: _SHELL,
-    steps.RenewCertificates: _SHELL | _programs("kubeadm"),
-    steps.StartStoppedKubelet: _SHELL | _programs("sha256sum systemctl"),
+    MoveDuplicateManifests: _SHELL,
+    RenewCertificates: _SHELL | _programs("kubeadm"),
+    StartStoppedKubelet: _SHELL | _programs("sha256sum systemctl"),
     steps.FenceWriters: _CONTROL,
     steps.LiftFence: _CONTROL,
     steps.StopEtcd: _CONTROL | _programs("sha256sum"),
@@ -102,26 +127,26 @@ STEP_NEEDS: Mapping[type[steps.PlanStep], Needs] = {
     steps.PlaceData: _CHANGE_DATA | _ARCHIVE | _programs("sha256sum"),
     steps.RestoreCompanions: _SHELL,
     steps.ReplaceFiles: _SHELL | _programs("sha256sum"),
-    steps.StageManifests: _SHELL | _programs("crictl"),  # Without crictl, the images cannot be checked.
-    steps.SwitchManifests: _CONTROL | _programs("sha256sum"),
-    steps.VerifyVersions: _KUBELET,
+    StageManifests: _SHELL | _programs("crictl"),  # Without crictl, the images cannot be checked.
+    SwitchManifests: _CONTROL | _programs("sha256sum"),
+    VerifyVersions: _KUBELET,
     steps.AwaitJoined: _SHELL,
-    steps.RestartKubelet: _KUBELET | _valid("kubelet.conf"),
-    steps.StartFirstApiServer: _CONTROL | _KUBERNETES,
-    steps.AwaitApiServer: _API_SERVER,
-    steps.VerifyKubernetes: _KUBERNETES,
-    steps.AwaitNodes: _KUBELET,
-    steps.CheckMachines: _KUBEADM,
-    steps.PrepareMachine: _KUBEADM,
-    steps.StartKubelet: _KUBEADM,
-    steps.InitControlPlane: _KUBEADM,
-    steps.JoinControlPlane: _KUBEADM,
-    steps.UpdateEndpoint: _KUBEADM,
-    steps.RelaxWebhooks: _SHELL,
-    steps.RestoreWebhooks: _SHELL,
-    steps.RecordNodes: _SHELL,
-    steps.MarkNode: _SHELL,
-    steps.DeleteNodes: _SHELL,
+    RestartKubelet: _KUBELET | _valid("kubelet.conf"),
+    StartFirstApiServer: _CONTROL | _KUBERNETES,
+    AwaitApiServer: _API_SERVER,
+    VerifyKubernetes: _KUBERNETES,
+    AwaitNodes: _KUBELET,
+    CheckMachines: _KUBEADM,
+    PrepareMachine: _KUBEADM,
+    StartKubelet: _KUBEADM,
+    InitControlPlane: _KUBEADM,
+    JoinControlPlane: _KUBEADM,
+    UpdateEndpoint: _KUBEADM,
+    RelaxWebhooks: _SHELL,
+    RestoreWebhooks: _SHELL,
+    RecordNodes: _SHELL,
+    MarkNode: _SHELL,
+    DeleteNodes: _SHELL,
 }
 """The steps that are not listed run nothing on a node, or use the API of etcd, Kubernetes or Talos."""
 
@@ -131,7 +156,7 @@ _POD_FINDINGS = _CONTROL.findings - {"recovery.fence"}
 CHECKED_FINDINGS = frozenset().union(*(needs.findings for needs in STEP_NEEDS.values()))
 
 
-def step_needs(step: steps.Step, platform: str) -> Needs:
+def step_needs(step: Step, platform: str) -> Needs:
     if type(step) not in STEP_NEEDS:
         return Needs()
     needs = STEP_NEEDS[type(step)] | _PLATFORM_PROGRAMS.get(platform, Needs())
@@ -139,25 +164,25 @@ def step_needs(step: steps.Step, platform: str) -> Needs:
         return replace(
             needs, findings=needs.findings - _POD_FINDINGS, certificates=needs.certificates - {"kubelet.conf"}
         )
-    if isinstance(step, steps.StageManifests):
+    if isinstance(step, StageManifests):
         return needs | Needs(images=frozenset(step.images))
-    if isinstance(step, steps.StartStoppedKubelet) and step.was_etcd_running:
+    if isinstance(step, StartStoppedKubelet) and step.was_etcd_running:
         return needs | _programs("crictl")  # Without a kubelet, nothing else stops the containers.
     return needs
 
 
-def nodes_of(step: steps.Step) -> tuple[str, ...]:
+def nodes_of(step: Step) -> tuple[str, ...]:
     """Return the nodes on which a step runs programs."""
     match step:
-        case steps.CheckMachines():
+        case CheckMachines():
             return tuple(filter(None, (step.donor, *(machine.node for machine in step.machines))))
-        case steps.VerifyKubernetes() | steps.AwaitNodes() | steps.UpdateEndpoint():
+        case VerifyKubernetes() | AwaitNodes() | UpdateEndpoint():
             return step.nodes
         case _:
             return (step.node,) if step.node else ()
 
 
-def needs_by_node(planned: Iterable[steps.Step], platform: str) -> dict[str, Needs]:
+def needs_by_node(planned: Iterable[Step], platform: str) -> dict[str, Needs]:
     needs: dict[str, Needs] = {}
     for step in planned:
         for node in nodes_of(step) if type(step) in STEP_NEEDS else ():

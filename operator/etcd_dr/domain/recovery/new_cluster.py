@@ -29,11 +29,13 @@ from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import format_etcd_id, outgrows_default_quota
 from etcd_dr.domain.health.report import quota_bytes
+from etcd_dr.domain.kubeadm import machine_plan as kubeadm_steps
+from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
+from etcd_dr.domain.kubeadm.steps import PrepareMachine, RemoveAddresses, RestartKubelet, StartKubelet, UpdateEndpoint
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.nodes.disk_space import restored_size_bytes
-from etcd_dr.domain.nodes.kubeadm_certificates import KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
 from etcd_dr.domain.nodes.platforms import get_platform
-from etcd_dr.domain.recovery import kubeadm_steps, steps
+from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import (
     NO_MISSING_COMPANIONS,
@@ -297,7 +299,7 @@ def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
         plan.add_on_nodes(
             steps.StopEtcd, group, why="members of the old cluster must not run at the same time as the new cluster"
         )
-    plan.add_on_nodes(steps.RestartKubelet, api_server_nodes(assessment, writers), why=KUBELET_BACKOFF_REASON)
+    plan.add_on_nodes(RestartKubelet, api_server_nodes(assessment, writers), why=KUBELET_BACKOFF_REASON)
     if is_stopped:
         add_fetch_step(plan, spec)
         plan.start_phase()
@@ -372,12 +374,12 @@ def _start_on_blank_machine(plan: StepList, spec: NewClusterSpec) -> None:
     """Add the remaining steps if no node has survived. Nothing has to be stopped or moved aside."""
     [member] = spec.membership.members
     add_protection_step(plan, spec)
-    plan.add_on_nodes(steps.PrepareMachine, [member.node])
+    plan.add_on_nodes(PrepareMachine, [member.node])
     add_build_steps(plan, spec)
     _upload_source(plan, [member])
     _stage_data(plan, [member])
     plan.add_on_nodes(steps.PlaceData, [member.node], member=member.name)
-    plan.add_on_nodes(steps.StartKubelet, [member.node])
+    plan.add_on_nodes(StartKubelet, [member.node])
     plan.add_on_nodes(steps.StartEtcd, [member.node], why="the cluster starts with a single member")
     _verify(plan, spec)
     plan.add(steps.AcceptClusterId, cluster_id=spec.expected.cluster_id)
@@ -457,7 +459,7 @@ def _verify(plan: StepList, spec: NewClusterSpec) -> None:
     add_alarm_steps(plan, spec)
     plan.verify(members, lowest_revision=spec.lowest_revision)
     if spec.stale_address_keys:
-        plan.add(steps.RemoveAddresses, keys=spec.stale_address_keys, endpoint=members[0].endpoint)
+        plan.add(RemoveAddresses, keys=spec.stale_address_keys, endpoint=members[0].endpoint)
 
 
 def _start_clients(plan: StepList, spec: NewClusterSpec) -> None:
@@ -476,7 +478,7 @@ def _start_clients(plan: StepList, spec: NewClusterSpec) -> None:
         plan.verify_kubernetes(nodes)
         return
     if spec.control_plane_endpoint:
-        plan.add(steps.UpdateEndpoint, nodes=nodes)
+        plan.add(UpdateEndpoint, nodes=nodes)
     plan.restart_kubelets(nodes)
     kubeadm_steps.delete_lost_nodes(plan)
     _join_and_finish(plan, spec, nodes)

@@ -17,7 +17,6 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.disk_space import restored_size_bytes
 from etcd_dr.domain.nodes.platforms import get_platform
-from etcd_dr.domain.recovery import talos
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import (
     DEFAULT_OPTIONS,
@@ -89,6 +88,7 @@ from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.snapshots.revision_bump import revision_of, revisions_per_second
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.talos import methods as talos
 from etcd_dr.domain.text import format_count, format_timestamp
 from etcd_dr.hints import ShellCommand, hint
 

@@ -13,6 +13,7 @@ from datetime import datetime
 
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.kubeadm.steps import MoveDuplicateManifests, RenewCertificates, StartStoppedKubelet, SwitchManifests
 from etcd_dr.domain.nodes.environment import ENCRYPTION_FLAG_REMOVED, ENCRYPTION_KEYS_MISSING, EnvironmentDifference
 from etcd_dr.domain.nodes.kubelet_crashes import crash_hint
 from etcd_dr.domain.nodes.report import NodeReport, UnmetNeeds
@@ -21,8 +22,9 @@ from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.kubelet_advice import KUBELET_NEWER
 from etcd_dr.domain.recovery.needs import CHECKED_FINDINGS, PEER_CERTIFICATES, Needs
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.recovery.version_advice import VERSION_DIFFERS
-from etcd_dr.domain.snapshots.talos_comparison import BLOCKING_CODES
+from etcd_dr.domain.talos.config_comparison import BLOCKING_CODES
 from etcd_dr.domain.workloads.impact import DATA_DESTRUCTION_CHECK
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
@@ -207,19 +209,19 @@ def _is_retried(finding: Finding, node: NodeReport) -> bool:
     return node.unit is not None and node.unit.active == "activating"
 
 
-def _is_fixed(finding: Finding, node_steps: Iterable[steps.Step]) -> bool:
+def _is_fixed(finding: Finding, node_steps: Iterable[Step]) -> bool:
     return any(_fixes(step, finding) for step in node_steps)
 
 
-def _fixes(step: steps.Step, finding: Finding) -> bool:
+def _fixes(step: Step, finding: Finding) -> bool:
     match step:
-        case steps.StartStoppedKubelet():
+        case StartStoppedKubelet():
             return finding.code == "host.kubelet"
-        case steps.MoveDuplicateManifests():
+        case MoveDuplicateManifests():
             return finding.code == "pod.twice" and finding.about in step.pods
-        case steps.RenewCertificates():
+        case RenewCertificates():
             return finding.code == "cert.expired" and finding.about in step.names
-        case steps.SwitchManifests():
+        case SwitchManifests():
             return _COMPONENTS_BY_FINDING.get(finding.code) in step.files
         case steps.RestoreCompanions():
             return finding.code.startswith("cert.") and finding.about in step.paths

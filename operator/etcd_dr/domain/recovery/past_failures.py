@@ -21,7 +21,7 @@ from etcd_dr.domain.recovery.assessment import Assessment, MemberFault
 from etcd_dr.domain.recovery.candidate import Candidate
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState
 from etcd_dr.domain.recovery.plan import Plan, extract_plan_facts
-from etcd_dr.domain.recovery.steps import AwaitMembersStep, SetDataAside, TalosWipe, VerifyClusterStep
+from etcd_dr.domain.recovery.steps import AwaitMembersStep, SetDataAside, VerifyClusterStep
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import (
@@ -30,6 +30,7 @@ from etcd_dr.domain.snapshots.verification import (
     VerificationOrigin,
     VerificationResult,
 )
+from etcd_dr.domain.talos.steps import TalosWipe
 
 _SEPARATOR = "\n"
 

@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from enum import IntEnum, auto
 from itertools import groupby
 
-from etcd_dr.domain.recovery.steps import Step, TakeSnapshot
+from etcd_dr.domain.recovery.steps import TakeSnapshot
+from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.text import format_count
 
 _MAX_TITLE_LENGTH = 73  # With its counter, a title then fits in 80 columns.

@@ -32,8 +32,10 @@ from etcd_dr.domain.recovery.assessment import (
 )
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.losses import RecoveryRecord
-from etcd_dr.domain.recovery.steps import ProtectWorkloads, Step, TalosApplyConfig
+from etcd_dr.domain.recovery.steps import ProtectWorkloads
+from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
+from etcd_dr.domain.talos.steps import TalosApplyConfig
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 
 SHORT_DIGEST_LENGTH = 8

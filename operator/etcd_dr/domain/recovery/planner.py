@@ -7,7 +7,7 @@
 - A surviving member is preferred over a snapshot, unless the snapshot is newer. Creating a new cluster is not
   recommended while a member's data is unreadable, because that data may be the newest.
 - A method that has already failed in the same situation is not recommended (`domain/recovery/past_failures.py`).
-- Reattaching the volumes of deleted PVCs takes precedence over all other methods (`domain/recovery/volumes.py`).
+- Reattaching the volumes of deleted PVCs takes precedence over all other methods (`domain/pods/volumes.py`).
 - Only the node operations are platform-specific.
 """
 
@@ -17,7 +17,9 @@ from collections.abc import Iterator, Sequence
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.recovery import talos, talos_machines
+from etcd_dr.domain.kubeadm.machine_plan import with_webhook_steps
+from etcd_dr.domain.kubeadm.steps import UpdateEndpoint
+from etcd_dr.domain.pods.volumes import VolumeReservation, unsupported_reserve_candidate
 from etcd_dr.domain.recovery.api_server_coverage import with_api_server_coverage
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, QuorumStatus, StoreOwnership
 from etcd_dr.domain.recovery.candidate import (
@@ -35,7 +37,6 @@ from etcd_dr.domain.recovery.histories import (
     diverged_members,
     existing_cluster_loss,
 )
-from etcd_dr.domain.recovery.kubeadm_steps import with_webhook_steps
 from etcd_dr.domain.recovery.losses import describe_loss
 from etcd_dr.domain.recovery.method_order import sort_candidates
 from etcd_dr.domain.recovery.new_cluster import NewClusterSpec, expected_cluster, plan_new_cluster
@@ -62,21 +63,16 @@ from etcd_dr.domain.recovery.start_and_repair import (
     start_candidate,
 )
 from etcd_dr.domain.recovery.step_list import StepList
-from etcd_dr.domain.recovery.steps import (
-    FenceWriters,
-    ReplaceFiles,
-    RestoreCompanions,
-    StartEtcd,
-    Step,
-    TalosPreflight,
-    UpdateEndpoint,
-)
-from etcd_dr.domain.recovery.volumes import VolumeReservation, unsupported_reserve_candidate
+from etcd_dr.domain.recovery.steps import FenceWriters, ReplaceFiles, RestoreCompanions, StartEtcd
+from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
 from etcd_dr.domain.snapshots.mass_deletion import has_only_plain_keys
 from etcd_dr.domain.snapshots.revision_bump import bump_for
 from etcd_dr.domain.snapshots.verification import VerificationLevel
+from etcd_dr.domain.talos import methods as talos
+from etcd_dr.domain.talos import new_machines as talos_machines
+from etcd_dr.domain.talos.steps import TalosPreflight
 from etcd_dr.errors import NothingPossible, UsageError
 from etcd_dr.hints import ShellCommand, combine_problems, hint, problem_advice, problem_summary
 

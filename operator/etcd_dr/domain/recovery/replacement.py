@@ -21,10 +21,12 @@ from collections.abc import Iterator, Sequence
 from etcd_dr.domain.cluster import format_etcd_id, quorum_size
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.kubeadm import machine_plan as kubeadm_steps
+from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
+from etcd_dr.domain.kubeadm.steps import UpdateEndpoint
 from etcd_dr.domain.nodes.disk_space import WAL_BYTES
-from etcd_dr.domain.nodes.kubeadm_certificates import KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
 from etcd_dr.domain.nodes.platforms import get_platform, new_node_command
-from etcd_dr.domain.recovery import kubeadm_steps, steps
+from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import (
     NO_PRECONDITIONS,
@@ -441,7 +443,7 @@ def _join_with_kubeadm(
 ) -> None:
     if changes_endpoint:
         nodes = api_server_nodes(plan.assessment, [member.node for member in others])
-        plan.add(steps.UpdateEndpoint, nodes=nodes)
+        plan.add(UpdateEndpoint, nodes=nodes)
         plan.restart_kubelets(nodes, why="the kubelet reads the endpoint only at startup")
     kubeadm_steps.delete_lost_nodes(plan)
     kubeadm_steps.join_machines(plan, machines)

@@ -6,9 +6,24 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.kubeadm.steps import (
+    AwaitApiServer,
+    AwaitNodes,
+    RestartKubelet,
+    StartFirstApiServer,
+    VerifyKubernetes,
+)
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment
 from etcd_dr.domain.recovery.plan import NewMember
+from etcd_dr.domain.recovery.stored_steps import Step
+from etcd_dr.domain.talos.steps import (
+    TalosCompactHistory,
+    TalosDefragmentMember,
+    TalosDisarmAlarms,
+    TalosRemoveMember,
+    TalosVerifyCluster,
+)
 
 KUBELET_BACKOFF_REASON = "after an outage, the kubelet waits up to 5 minutes before it restarts kube-apiserver"
 _KUBELET_RECONNECT_REASON = (
@@ -20,12 +35,12 @@ _KUBERNETES_TIMEOUT_SECONDS = 300.0
 CurrentOrNewMember = MemberAssessment | NewMember
 
 
-def step_id(number: int, step: type[steps.Step], fields: Mapping[str, Any]) -> str:
+def step_id(number: int, step: type[Step], fields: Mapping[str, Any]) -> str:
     parts = (f"{number:02d}", step.model_fields["kind"].default, fields.get(step.id_suffix_field))
     return "-".join(filter(None, parts))
 
 
-def insert_steps(planned: Sequence[steps.Step], added: Sequence[tuple[int, steps.Step]]) -> tuple[steps.Step, ...]:
+def insert_steps(planned: Sequence[Step], added: Sequence[tuple[int, Step]]) -> tuple[Step, ...]:
     """Return all steps in order, with new IDs and phases.
 
     Each added step comes with the phase before which it runs. Those of one kind before the same phase share a phase.
@@ -41,7 +56,7 @@ def insert_steps(planned: Sequence[steps.Step], added: Sequence[tuple[int, steps
     )
 
 
-class StepList(list[steps.Step]):
+class StepList(list[Step]):
     """Builds the list of steps for a recovery plan.
 
     Each step is assigned an ID and a phase. The methods for the members of a running cluster choose the step for the
@@ -58,7 +73,7 @@ class StepList(list[steps.Step]):
         if any(step.phase == self._phase for step in reversed(self)):
             self._phase += 1
 
-    def add(self, step: type[steps.Step], *, in_parallel: bool = False, **fields: Any) -> None:
+    def add(self, step: type[Step], *, in_parallel: bool = False, **fields: Any) -> None:
         """Append a step to the plan.
 
         If `in_parallel` is true, the step is always added to the current phase instead of starting a new phase.
@@ -68,9 +83,7 @@ class StepList(list[steps.Step]):
 
         self.append(step(id=step_id(len(self) + 1, step, fields), phase=self._phase, **fields).with_formatted_texts())
 
-    def add_on_nodes(
-        self, step: type[steps.Step], nodes: Iterable[str], *, in_parallel: bool = False, **fields: Any
-    ) -> None:
+    def add_on_nodes(self, step: type[Step], nodes: Iterable[str], *, in_parallel: bool = False, **fields: Any) -> None:
         if not in_parallel:
             self.start_phase()
         for node in nodes:
@@ -97,7 +110,7 @@ class StepList(list[steps.Step]):
             return
         member_id = format_etcd_id(member.id)
         if self.assessment.is_talos:
-            self.add(steps.TalosRemoveMember, member=member.name, member_id=member_id, via=_node_names(through))
+            self.add(TalosRemoveMember, member=member.name, member_id=member_id, via=_node_names(through))
         else:
             self.add(steps.RemoveMember, member=member.name, member_id=member_id)
 
@@ -119,26 +132,26 @@ class StepList(list[steps.Step]):
         reason: dict[str, Any] = {"why": why} if why else {}
         if not is_compacted:
             if on_talos:
-                self.add(steps.TalosCompactHistory)
+                self.add(TalosCompactHistory)
             else:
                 self.add(steps.CompactHistory, **reason)
         leaders = {member.name for member in self.assessment.members if member.is_leader}
         for member in sorted(members, key=lambda m: m.name in leaders):
             if on_talos:
-                self.add(steps.TalosDefragmentMember, node=member.node, member=member.name, **reason)
+                self.add(TalosDefragmentMember, node=member.node, member=member.name, **reason)
             elif member.endpoint:
                 self.add(steps.DefragmentMember, member=member.name, endpoint=member.endpoint, **reason)
 
     def disarm(self, kinds: Sequence[str], *, through: Iterable[CurrentOrNewMember], why: str) -> None:
         if self.assessment.is_talos:
-            self.add(steps.TalosDisarmAlarms, kinds=kinds, via=_node_names(through), why=why)
+            self.add(TalosDisarmAlarms, kinds=kinds, via=_node_names(through), why=why)
         else:
             self.add(steps.DisarmAlarms, alarms=kinds, why=why)
 
     def verify(self, serving: Sequence[CurrentOrNewMember], *, lowest_revision: int | None = None) -> None:
         lowest = self.assessment.min_expected_revision if lowest_revision is None else lowest_revision
         if self.assessment.is_talos:
-            self.add(steps.TalosVerifyCluster, nodes=_node_names(serving), lowest_revision=lowest)
+            self.add(TalosVerifyCluster, nodes=_node_names(serving), lowest_revision=lowest)
         else:
             endpoints = [member.endpoint for member in serving if member.endpoint]
             self.add(steps.VerifyCluster, endpoints=endpoints, lowest_revision=lowest)
@@ -148,11 +161,11 @@ class StepList(list[steps.Step]):
 
     def start_first_api_server(self, nodes: Sequence[str]) -> None:
         if len(nodes) > 1:
-            self.add(steps.StartFirstApiServer, node=nodes[0], deadline_seconds=_FIRST_API_SERVER_TIMEOUT_SECONDS)
+            self.add(StartFirstApiServer, node=nodes[0], deadline_seconds=_FIRST_API_SERVER_TIMEOUT_SECONDS)
 
     def await_api_servers(self, nodes: Sequence[str]) -> None:
         if nodes:
-            self.add_on_nodes(steps.AwaitApiServer, nodes, deadline_seconds=_API_SERVER_TIMEOUT_SECONDS)
+            self.add_on_nodes(AwaitApiServer, nodes, deadline_seconds=_API_SERVER_TIMEOUT_SECONDS)
 
     def restart_kubelets(self, nodes: Sequence[str], *, why: str = _KUBELET_RECONNECT_REASON) -> None:
         """Add a phase that restarts the kubelets on the given nodes.
@@ -161,20 +174,18 @@ class StepList(list[steps.Step]):
         they start resets its backoff for reconnecting to the API server.
         """
         if nodes:
-            self.add_on_nodes(steps.RestartKubelet, nodes, why=why)
+            self.add_on_nodes(RestartKubelet, nodes, why=why)
 
     def verify_kubernetes(self, nodes: Sequence[str], *, in_parallel: bool = False) -> None:
         if nodes:
             if not in_parallel:
                 self.start_phase()
-            self.add(
-                steps.VerifyKubernetes, in_parallel=True, nodes=nodes, deadline_seconds=_KUBERNETES_TIMEOUT_SECONDS
-            )
+            self.add(VerifyKubernetes, in_parallel=True, nodes=nodes, deadline_seconds=_KUBERNETES_TIMEOUT_SECONDS)
         self.await_nodes(nodes)
 
     def await_nodes(self, nodes: Sequence[str]) -> None:
         if nodes:
-            self.add(steps.AwaitNodes, nodes=nodes, deadline_seconds=_KUBERNETES_TIMEOUT_SECONDS)
+            self.add(AwaitNodes, nodes=nodes, deadline_seconds=_KUBERNETES_TIMEOUT_SECONDS)
 
 
 def _node_names(members: Iterable[CurrentOrNewMember]) -> list[str]:

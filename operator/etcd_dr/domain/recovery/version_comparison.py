@@ -22,6 +22,7 @@ from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.former_manifests import ETCD, FormerManifest, RestoredControlPlane
 from etcd_dr.domain.recovery.plan import API_SERVER, Plan
 from etcd_dr.domain.snapshots.rebuild_files import KUBEADM_COMPONENTS
+from etcd_dr.domain.talos.steps import TalosConfigStep
 
 RunningVersions = Mapping[str, Mapping[str, str]]
 """The known version of each component, by node."""
@@ -50,7 +51,7 @@ class VersionComparison:
     kubelets: Mapping[str, str] = field(default_factory=dict)
     unconfirmed_kubelets: frozenset[str] = frozenset()
     is_api_running: bool = False
-    new_machine_configs: tuple[steps.TalosConfigStep, ...] = ()
+    new_machine_configs: tuple[TalosConfigStep, ...] = ()
 
     @property
     def api_server_versions(self) -> tuple[str, ...]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Iterator, Mapping, Sequence
 
+from etcd_dr.domain.kubeadm.steps import StageManifests, SwitchManifests, VerifyVersions
 from etcd_dr.domain.kubernetes_version import is_older, minor_releases
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.installation import recovery_directory
@@ -14,6 +15,7 @@ from etcd_dr.domain.recovery.former_manifests import ETCD, FormerManifest
 from etcd_dr.domain.recovery.kubelet_advice import kubelet_differences
 from etcd_dr.domain.recovery.plan import API_SERVER, Plan
 from etcd_dr.domain.recovery.step_list import insert_steps
+from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.recovery.version_advice import (
     MATCH_VERSION_FLAG,
     VERSION_DIFFERS,
@@ -122,7 +124,7 @@ def _with_version_steps(plan: Plan, comparison: VersionComparison) -> Plan:
     )
 
 
-def _node_steps(plan: Plan, node: str, comparison: VersionComparison) -> Iterator[tuple[int, steps.Step]]:
+def _node_steps(plan: Plan, node: str, comparison: VersionComparison) -> Iterator[tuple[int, Step]]:
     """Yield the new steps of a node, each with the phase before which it runs."""
     manifests = comparison.manifests[node]
     pods = [manifest.pod for manifest in manifests.values()]
@@ -134,7 +136,7 @@ def _node_steps(plan: Plan, node: str, comparison: VersionComparison) -> Iterato
     if any(pod.program == API_SERVER for pod in pods):
         images.append(comparison.restored.components.proxy_image)
 
-    stage = steps.StageManifests(
+    stage = StageManifests(
         id="",
         phase=0,
         node=node,
@@ -145,9 +147,9 @@ def _node_steps(plan: Plan, node: str, comparison: VersionComparison) -> Iterato
     )
     yield phases[steps.FetchSnapshot] + 1, stage
     if files := {m.pod.program: posixpath.basename(path) for path, m in manifests.items() if m.source}:
-        switch = steps.SwitchManifests(id="", phase=0, node=node, version=version, directory=directory, files=files)
+        switch = SwitchManifests(id="", phase=0, node=node, version=version, directory=directory, files=files)
         yield phases[steps.PlaceData] + 1, switch
-    verify = steps.VerifyVersions(id="", phase=0, node=node, versions=versions, deadline_seconds=_VERIFY_SECONDS)
+    verify = VerifyVersions(id="", phase=0, node=node, versions=versions, deadline_seconds=_VERIFY_SECONDS)
     yield plan.steps[-1].phase + 1, verify
 
 

@@ -1,7 +1,7 @@
 """The rules for a rebuild on blank machines that need only a snapshot and its control-plane files.
 
 Readiness and the restore both apply these rules, so readiness cannot promise a rebuild that the restore rejects. A rule
-belongs in domain/recovery/machine_checks.py only if it needs a machine or an option of the recovery.
+belongs in domain/kubeadm/machine_requirements.py only if it needs a machine or an option of the recovery.
 
 Public keys are compared instead of certificates, because a renewed CA certificate still verifies the old credentials.
 """
@@ -16,12 +16,12 @@ from enum import StrEnum
 import yaml
 
 from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.kubeadm.settings import SETTINGS_CONFIG_MAPS, KubeadmSettings
 from etcd_dr.domain.kubernetes_version import minor_release, sorted_versions
 from etcd_dr.domain.nodes.bundled_etcd import KUBEADM_RELEASES
 from etcd_dr.domain.nodes.expectations import RebuildProblem
 from etcd_dr.domain.nodes.keys import fingerprint_pem
 from etcd_dr.domain.nodes.kms import KMS_PREFIX
-from etcd_dr.domain.nodes.kubeadm import SETTINGS_CONFIG_MAPS, KubeadmSettings
 from etcd_dr.domain.objects.body import ObjectField
 from etcd_dr.domain.objects.stored import read_object
 from etcd_dr.domain.protobuf import MalformedProtobuf

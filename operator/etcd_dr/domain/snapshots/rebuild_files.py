@@ -11,8 +11,8 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from etcd_dr.domain.kubeadm.kubelet_settings import KUBELET_FILES
 from etcd_dr.domain.nodes.etcd_service import UNIT, UNIT_FILE, SystemdEtcd
-from etcd_dr.domain.nodes.kubelet_settings import KUBELET_FILES
 from etcd_dr.domain.snapshots.companions import CompanionFile, parse_name
 from etcd_dr.domain.snapshots.file_coverage import IDENTITY_FILES
 from etcd_dr.domain.snapshots.key_files import is_key_file

@@ -20,7 +20,7 @@ from etcd_dr.domain.members.observation import NOT_PROBED, Observation, PeerCert
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.ports.context import Clock, EventSink, Level, Pause
-from etcd_dr.workflows.health.observe_pods import PodsObserver
+from etcd_dr.workflows.pods.observe import PodsObserver
 
 _LEVELS: Mapping[Severity, Level] = {
     Severity.OK: "info",

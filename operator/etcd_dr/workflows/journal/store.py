@@ -43,7 +43,7 @@ from etcd_dr.domain.recovery.journal import (
     validate_entries,
 )
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.steps import Step
+from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.signatures import SignatureCheck, SignedRecord
 from etcd_dr.errors import (
     Busy,

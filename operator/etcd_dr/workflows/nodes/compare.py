@@ -38,12 +38,12 @@ from etcd_dr.domain.nodes.keys import (
     fingerprint_node_files,
     read_flags,
 )
-from etcd_dr.domain.nodes.talos_secrets import fingerprint_machine_config
 from etcd_dr.domain.snapshots.companions import CompanionFile, find_companion, parse_name
 from etcd_dr.domain.snapshots.key_files import has_key_file_name, is_key_file
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.talos_comparison import compare_secrets
 from etcd_dr.domain.stale_state import StaleKubernetesState
+from etcd_dr.domain.talos.config_comparison import compare_secrets
+from etcd_dr.domain.talos.secrets import fingerprint_machine_config
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, NodeError, NodeUnreachable
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
@@ -51,7 +51,7 @@ from etcd_dr.ports.control_plane import ControlPlane, InspectableNode, Node
 from etcd_dr.ports.encryption_at_rest import ListKeys
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.companions import try_read_companions
-from etcd_dr.workflows.nodes.talos_configs import read_expected_secrets
+from etcd_dr.workflows.talos.machine_configs import read_expected_secrets
 
 _INSPECT_TIMEOUT_SECONDS = 10.0
 _DEFAULT_API_SERVER_MANIFEST = "/etc/kubernetes/manifests/kube-apiserver.yaml"

@@ -26,10 +26,10 @@ from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.cluster_view import listed_alarms
 from etcd_dr.domain.members.observation import NOT_PROBED, KubernetesStatus, Observation, ProbeResult
 from etcd_dr.domain.members.urls import url_host_port
-from etcd_dr.domain.nodes import talos
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos import TalosReport
+from etcd_dr.domain.talos import node_state as talos
+from etcd_dr.domain.talos.node_state import TalosReport
 from etcd_dr.domain.text import format_timeout, join_host_port
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import (

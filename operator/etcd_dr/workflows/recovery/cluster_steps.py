@@ -19,11 +19,13 @@ from etcd_dr.concurrency import DaemonThreadPool, run_all
 from etcd_dr.domain.cluster import Alarm, Member, MemberStatus, format_etcd_id, parse_etcd_id
 from etcd_dr.domain.database import DatabaseStatus, HashKv
 from etcd_dr.domain.members.urls import url_host_port
-from etcd_dr.domain.nodes.platforms import get_platform, talosctl, wipe_etcd_command
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts
-from etcd_dr.domain.recovery.talos import REPLACE_CONTAINER
 from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL
+from etcd_dr.domain.talos.advice import talosctl, wipe_etcd_command
+from etcd_dr.domain.talos.methods import REPLACE_CONTAINER
+from etcd_dr.domain.talos.steps import TalosAwaitMembers
 from etcd_dr.domain.text import singular_or_plural
 from etcd_dr.errors import (
     AccessDenied,
@@ -53,9 +55,9 @@ from etcd_dr.workflows.recovery.promises import (
 )
 from etcd_dr.workflows.recovery.registration import register_cluster_id
 from etcd_dr.workflows.recovery.source_data import reverted_password_hint, save_snapshot
-from etcd_dr.workflows.recovery.talos_steps import inspect_talos_node
 from etcd_dr.workflows.snapshots.take import RECOVERY_REASON, SnapshotOutcome, TakeSnapshotRequest, take_snapshot
 from etcd_dr.workflows.store_writes import write_to_each_store
+from etcd_dr.workflows.talos.node_steps import inspect_talos_node
 
 _PROCESS_CHECK_INTERVAL_SECONDS = 5.0
 _PROMOTION_TIMEOUT_SECONDS = 660.0
@@ -108,7 +110,7 @@ def await_members(step: steps.AwaitMembersStep, execution: RecoveryExecution) ->
     processes = _EtcdProcessMonitor(
         [planned.node for planned in execution.plan.steps if isinstance(planned, steps.StartEtcd)], execution
     )
-    promotions = _TalosLearnerPromoter(step, execution) if isinstance(step, steps.TalosAwaitMembers) else None
+    promotions = _TalosLearnerPromoter(step, execution) if isinstance(step, TalosAwaitMembers) else None
     denied_addresses: set[str] = set()
 
     def check() -> StepFacts:
@@ -243,7 +245,7 @@ class _TalosLearnerPromoter:
     Promotion through the etcd API takes about a second, whereas Talos 1.13 and earlier take one to two minutes.
     """
 
-    def __init__(self, step: steps.TalosAwaitMembers, execution: RecoveryExecution) -> None:
+    def __init__(self, step: TalosAwaitMembers, execution: RecoveryExecution) -> None:
         self._step = step
         self._execution = execution
         self._learner_since: dict[int, float] = {}
@@ -271,7 +273,7 @@ class _TalosLearnerPromoter:
                 self._endpoint = None
 
 
-def _stuck_learner_error(member: Member, step: steps.TalosAwaitMembers, execution: RecoveryExecution) -> NodeFault:
+def _stuck_learner_error(member: Member, step: TalosAwaitMembers, execution: RecoveryExecution) -> NodeFault:
     member_id = format_etcd_id(member.id)
     hosts = {urlsplit(url).hostname for url in member.peer_urls}
     node = next((name for name in step.nodes if name in hosts), "")

@@ -23,8 +23,8 @@ from etcd_dr.domain.recovery.steps import (
     FetchSurvivor,
     Preflight,
     ProtectWorkloads,
-    TalosPreflight,
 )
+from etcd_dr.domain.talos.steps import TalosPreflight
 from etcd_dr.domain.write_ahead_log import WAL_HEAD_BYTES, WalUnreadable, is_first_wal, read_wal_identity
 from etcd_dr.errors import (
     EtcdDrError,

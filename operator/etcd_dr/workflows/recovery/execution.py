@@ -43,9 +43,9 @@ from etcd_dr.ports.etcd import AdminConnector, EtcdAdmin, EtcdConnector, EtcdMem
 from etcd_dr.ports.files import FileSink, JournalStore, PartialFile, Workspace, Workspaces, atomic_file
 from etcd_dr.ports.kubeadm import KubeadmNode
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
+from etcd_dr.ports.pods import Volumes
 from etcd_dr.ports.programs import Restorer
 from etcd_dr.ports.talos import TalosAdmin, TalosFleet
-from etcd_dr.ports.volumes import Volumes
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.reconnect import repeat_if_dropped

@@ -9,38 +9,84 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from etcd_dr.domain.kubeadm.steps import (
+    AwaitApiServer,
+    AwaitNodes,
+    CheckMachines,
+    DeleteNodes,
+    InitControlPlane,
+    JoinControlPlane,
+    MarkNode,
+    MoveDuplicateManifests,
+    PrepareMachine,
+    RecordNodes,
+    RelaxWebhooks,
+    RemoveAddresses,
+    RenewCertificates,
+    RestartKubelet,
+    RestoreWebhooks,
+    StageManifests,
+    StartFirstApiServer,
+    StartKubelet,
+    StartStoppedKubelet,
+    SwitchManifests,
+    UpdateEndpoint,
+    VerifyKubernetes,
+    VerifyVersions,
+)
+from etcd_dr.domain.pods.steps import AbandonVolumes, BindVolume, CheckVolumes, ReserveVolume
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.stored_steps import Step
+from etcd_dr.domain.talos.steps import (
+    TalosApplyConfig,
+    TalosAwaitMembers,
+    TalosAwaitReady,
+    TalosBootstrap,
+    TalosCheckConfig,
+    TalosCompactHistory,
+    TalosCompareConfigs,
+    TalosCopyData,
+    TalosDefragmentMember,
+    TalosDisarmAlarms,
+    TalosPreflight,
+    TalosReboot,
+    TalosRemoveMember,
+    TalosVerifyCluster,
+    TalosWipe,
+)
 from etcd_dr.errors import UsageError
 from etcd_dr.ports.control_plane import FencingNode, KubeletNode
 from etcd_dr.ports.kubeadm import KubeadmNode
-from etcd_dr.ports.volumes import Volumes
+from etcd_dr.ports.pods import Volumes
+from etcd_dr.workflows.kubeadm import blank_machine_check as machine_check
+from etcd_dr.workflows.kubeadm import (
+    endpoint_step,
+    kubernetes_steps,
+    machine_steps,
+    node_fix_steps,
+    version_steps,
+    webhook_steps,
+)
+from etcd_dr.workflows.pods import volume_steps
 from etcd_dr.workflows.recovery import (
     cluster_steps,
     data_directories,
-    endpoint_step,
-    kubernetes_steps,
-    machine_check,
-    machine_steps,
     manual_step,
     member_steps,
     new_writes,
-    node_fix_steps,
     node_steps,
     preflight,
     source_data,
     staging_steps,
-    talos_backup,
-    talos_config_check,
-    talos_joining,
-    talos_machines,
-    talos_steps,
-    version_steps,
-    volume_steps,
-    webhook_steps,
     workload_step,
 )
 from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPorts
+from etcd_dr.workflows.talos import config_check as talos_config_check
+from etcd_dr.workflows.talos import data_backup as talos_backup
+from etcd_dr.workflows.talos import joining as talos_joining
+from etcd_dr.workflows.talos import machine_steps as talos_machines
+from etcd_dr.workflows.talos import node_steps as talos_steps
 
 _StepT = TypeVar("_StepT", bound=steps.PlanStep)
 _Action = Callable[[_StepT, RecoveryExecution], StepFacts]
@@ -83,16 +129,14 @@ _HANDLERS = (
     _handler(steps.CheckNewWrites, new_writes.check_new_writes),
     _handler(steps.StageData, staging_steps.stage_data, undo=staging_steps.discard_staged),
     # Fixing the nodes
-    _handler(steps.RenewCertificates, node_fix_steps.renew_certificates, requires=KubeletNode),
+    _handler(RenewCertificates, node_fix_steps.renew_certificates, requires=KubeletNode),
     _handler(
-        steps.MoveDuplicateManifests,
+        MoveDuplicateManifests,
         node_fix_steps.move_duplicates,
         undo=node_fix_steps.restore_duplicates,
         requires=KubeletNode,
     ),
-    _handler(
-        steps.StartStoppedKubelet, node_fix_steps.start_kubelet, undo=node_fix_steps.stop_kubelet, requires=KubeletNode
-    ),
+    _handler(StartStoppedKubelet, node_fix_steps.start_kubelet, undo=node_fix_steps.stop_kubelet, requires=KubeletNode),
     # Stopping and starting etcd, and replacing its files
     _handler(
         steps.FenceWriters, node_steps.fence_writers, undo=node_fix_steps.start_writers_as_before, requires=FencingNode
@@ -106,11 +150,11 @@ _HANDLERS = (
     _handler(steps.RestoreCompanions, node_steps.restore_companions),
     _handler(steps.ReplaceFiles, node_steps.replace_files, undo=node_steps.revert_files),
     # Returning the control plane to the version of the restore point
-    _handler(steps.StageManifests, version_steps.stage_manifests, requires=KubeletNode),
+    _handler(StageManifests, version_steps.stage_manifests, requires=KubeletNode),
     _handler(
-        steps.SwitchManifests, version_steps.switch_manifests, undo=version_steps.revert_manifests, requires=FencingNode
+        SwitchManifests, version_steps.switch_manifests, undo=version_steps.revert_manifests, requires=FencingNode
     ),
-    _handler(steps.VerifyVersions, version_steps.verify_versions, requires=KubeletNode),
+    _handler(VerifyVersions, version_steps.verify_versions, requires=KubeletNode),
     # The members of a running cluster
     _handler(steps.AwaitJoined, cluster_steps.await_joined),
     _handler(steps.AwaitCluster, cluster_steps.await_members),
@@ -127,68 +171,62 @@ _HANDLERS = (
     _handler(steps.AcceptClusterId, cluster_steps.accept_cluster_id, undo=cluster_steps.keep_both_ids),
     _handler(steps.TakeSnapshot, cluster_steps.take_fresh_snapshot),
     # The volumes of a StatefulSet
-    _handler(steps.ReserveVolume, volume_steps.reserve_volume, requires=Volumes),
-    _handler(steps.BindVolume, volume_steps.bind_volume, undo=volume_steps.unbind_volume, requires=Volumes),
-    _handler(steps.CheckVolumes, volume_steps.check_volumes),
-    _handler(
-        steps.AbandonVolumes, volume_steps.abandon_volumes, undo=volume_steps.undo_abandon_volumes, requires=Volumes
-    ),
+    _handler(ReserveVolume, volume_steps.reserve_volume, requires=Volumes),
+    _handler(BindVolume, volume_steps.bind_volume, undo=volume_steps.unbind_volume, requires=Volumes),
+    _handler(CheckVolumes, volume_steps.check_volumes),
+    _handler(AbandonVolumes, volume_steps.abandon_volumes, undo=volume_steps.undo_abandon_volumes, requires=Volumes),
     # Talos
-    _handler(steps.TalosPreflight, talos_steps.preflight),
-    _handler(steps.TalosCompareConfigs, talos_config_check.compare_configs),
-    _handler(steps.TalosCopyData, talos_backup.copy_data),
-    _handler(steps.TalosCheckConfig, talos_machines.check_config),
-    _handler(steps.TalosApplyConfig, talos_machines.apply_config),
-    _handler(steps.TalosWipe, talos_steps.wipe),
-    _handler(steps.TalosAwaitReady, talos_steps.await_ready),
-    _handler(steps.TalosBootstrap, talos_steps.bootstrap),
-    _handler(steps.TalosAwaitMembers, talos_joining.await_members),
-    _handler(steps.TalosVerifyCluster, cluster_steps.verify_cluster),
-    _handler(steps.TalosRemoveMember, member_steps.remove_member),
-    _handler(steps.TalosReboot, talos_steps.reboot),
-    _handler(steps.TalosCompactHistory, member_steps.compact_history),
-    _handler(steps.TalosDefragmentMember, member_steps.defragment_member),
-    _handler(steps.TalosDisarmAlarms, member_steps.disarm_alarms),
+    _handler(TalosPreflight, talos_steps.preflight),
+    _handler(TalosCompareConfigs, talos_config_check.compare_configs),
+    _handler(TalosCopyData, talos_backup.copy_data),
+    _handler(TalosCheckConfig, talos_machines.check_config),
+    _handler(TalosApplyConfig, talos_machines.apply_config),
+    _handler(TalosWipe, talos_steps.wipe),
+    _handler(TalosAwaitReady, talos_steps.await_ready),
+    _handler(TalosBootstrap, talos_steps.bootstrap),
+    _handler(TalosAwaitMembers, talos_joining.await_members),
+    _handler(TalosVerifyCluster, cluster_steps.verify_cluster),
+    _handler(TalosRemoveMember, member_steps.remove_member),
+    _handler(TalosReboot, talos_steps.reboot),
+    _handler(TalosCompactHistory, member_steps.compact_history),
+    _handler(TalosDefragmentMember, member_steps.defragment_member),
+    _handler(TalosDisarmAlarms, member_steps.disarm_alarms),
     # Starting and verifying Kubernetes
-    _handler(steps.RemoveAddresses, kubernetes_steps.remove_addresses),
-    _handler(steps.RestartKubelet, kubernetes_steps.restart_kubelet, requires=KubeletNode),
+    _handler(RemoveAddresses, kubernetes_steps.remove_addresses),
+    _handler(RestartKubelet, kubernetes_steps.restart_kubelet, requires=KubeletNode),
     _handler(
-        steps.StartFirstApiServer,
+        StartFirstApiServer,
         kubernetes_steps.start_first_node,
         undo=node_steps.fence_writers,
         requires=KubeletNode,
     ),
-    _handler(steps.AwaitApiServer, kubernetes_steps.await_api_server, requires=KubeletNode),
-    _handler(steps.VerifyKubernetes, kubernetes_steps.verify_kubernetes, requires=KubeletNode),
-    _handler(steps.AwaitNodes, kubernetes_steps.await_nodes, requires=KubeletNode),
+    _handler(AwaitApiServer, kubernetes_steps.await_api_server, requires=KubeletNode),
+    _handler(VerifyKubernetes, kubernetes_steps.verify_kubernetes, requires=KubeletNode),
+    _handler(AwaitNodes, kubernetes_steps.await_nodes, requires=KubeletNode),
     # Setting up blank machines with kubeadm
-    _handler(steps.CheckMachines, machine_check.check_machines, requires=KubeadmNode),
-    _handler(steps.PrepareMachine, machine_steps.prepare_machine, undo=machine_steps.make_blank, requires=KubeadmNode),
-    _handler(steps.StartKubelet, machine_steps.start_kubelet, requires=KubeadmNode),
-    _handler(steps.InitControlPlane, machine_steps.init_control_plane, requires=KubeadmNode),
+    _handler(CheckMachines, machine_check.check_machines, requires=KubeadmNode),
+    _handler(PrepareMachine, machine_steps.prepare_machine, undo=machine_steps.make_blank, requires=KubeadmNode),
+    _handler(StartKubelet, machine_steps.start_kubelet, requires=KubeadmNode),
+    _handler(InitControlPlane, machine_steps.init_control_plane, requires=KubeadmNode),
+    _handler(JoinControlPlane, machine_steps.join_control_plane, undo=machine_steps.undo_join, requires=KubeadmNode),
     _handler(
-        steps.JoinControlPlane, machine_steps.join_control_plane, undo=machine_steps.undo_join, requires=KubeadmNode
-    ),
-    _handler(
-        steps.UpdateEndpoint,
+        UpdateEndpoint,
         endpoint_step.update_endpoint,
         undo=endpoint_step.undo_update_endpoint,
         requires=KubeadmNode,
     ),
-    _handler(steps.RecordNodes, machine_steps.record_nodes, requires=KubeadmNode),
-    _handler(steps.MarkNode, machine_steps.mark_node, requires=KubeadmNode),
-    _handler(steps.DeleteNodes, machine_steps.delete_nodes, undo=machine_steps.recreate_nodes, requires=KubeadmNode),
-    _handler(
-        steps.RelaxWebhooks, webhook_steps.relax_webhooks, undo=webhook_steps.undo_relax_webhooks, requires=KubeadmNode
-    ),
-    _handler(steps.RestoreWebhooks, webhook_steps.restore_webhooks, requires=KubeadmNode),
+    _handler(RecordNodes, machine_steps.record_nodes, requires=KubeadmNode),
+    _handler(MarkNode, machine_steps.mark_node, requires=KubeadmNode),
+    _handler(DeleteNodes, machine_steps.delete_nodes, undo=machine_steps.recreate_nodes, requires=KubeadmNode),
+    _handler(RelaxWebhooks, webhook_steps.relax_webhooks, undo=webhook_steps.undo_relax_webhooks, requires=KubeadmNode),
+    _handler(RestoreWebhooks, webhook_steps.restore_webhooks, requires=KubeadmNode),
     # Manual steps
     _handler(steps.ManualStep, manual_step.await_manual_step),
 )
 STEP_HANDLERS = {handler.step_type: handler for handler in _HANDLERS}
 
 
-def check_platform_supports(planned_steps: Iterable[steps.Step], ports: RecoveryPorts) -> None:
+def check_platform_supports(planned_steps: Iterable[Step], ports: RecoveryPorts) -> None:
     """Raise UsageError if a step requires a protocol that the configured platform does not implement.
 
     The planner uses only the protocols of the assessed platform, but a plan can be run with another configuration.

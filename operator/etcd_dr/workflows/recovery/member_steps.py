@@ -26,9 +26,10 @@ from etcd_dr.domain.cluster import (
     format_etcd_id,
     parse_etcd_id,
 )
-from etcd_dr.domain.nodes.talos import ETCD_SPEC, etcd_quota_bytes
+from etcd_dr.domain.kubeadm.steps import JoinControlPlane
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.talos.node_state import ETCD_SPEC, etcd_quota_bytes
 from etcd_dr.domain.text import singular_or_plural
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, NodeFault, RecoveryError, VerificationFailed
 from etcd_dr.hints import ShellCommand, hint
@@ -38,7 +39,7 @@ from etcd_dr.ports.talos import TalosAdmin
 from etcd_dr.workflows.pinning import pin_by_name
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution, RecoveryLimits
 from etcd_dr.workflows.recovery.node_steps import etcd_exited_error, inspect_if_exited
-from etcd_dr.workflows.recovery.talos_steps import describe_etcd_service, has_failed, inspect_talos_node, is_serving
+from etcd_dr.workflows.talos.node_steps import describe_etcd_service, has_failed, inspect_talos_node, is_serving
 
 RETRYABLE_MEMBERSHIP_REASONS = ("unhealthy", "not-ready", "id-removed", "exists", "not-found", "not-learner")
 """The etcd error reasons that cause a membership change to be retried with a fresh member list.
@@ -313,12 +314,12 @@ def _find_leader_endpoint(client: RecoveryMemberClient, execution: RecoveryExecu
     return client.place
 
 
-def await_earlier_joins(step: steps.JoinControlPlane, execution: RecoveryExecution, *, seconds: float) -> None:
+def await_earlier_joins(step: JoinControlPlane, execution: RecoveryExecution, *, seconds: float) -> None:
     """Wait until the members that join earlier in the same phase are voters. etcd accepts one learner at a time."""
     earlier_steps = itertools.takewhile(lambda planned: planned.id != step.id, execution.plan.steps)
-    joins = [join for join in earlier_steps if isinstance(join, steps.JoinControlPlane) and join.phase == step.phase]
+    joins = [join for join in earlier_steps if isinstance(join, JoinControlPlane) and join.phase == step.phase]
 
-    def check(join: steps.JoinControlPlane) -> None:
+    def check(join: JoinControlPlane) -> None:
         if execution.has_failed.is_set():
             raise Cancelled(f"{step.node} did not join because an earlier join failed")
         with open_member_with_quorum(step, execution) as client:
@@ -330,7 +331,7 @@ def await_earlier_joins(step: steps.JoinControlPlane, execution: RecoveryExecuti
         execution.retry(partial(check, join), retryable_reasons=RETRYABLE_MEMBERSHIP_REASONS, seconds=seconds)
 
 
-def remove_promoted(step: steps.PromoteLearner | steps.JoinControlPlane, execution: RecoveryExecution) -> StepFacts:
+def remove_promoted(step: steps.PromoteLearner | JoinControlPlane, execution: RecoveryExecution) -> StepFacts:
     """Undo a promotion by removing the member from the cluster.
 
     The member must be removed because aborting the recovery also reverts the member's data directory.

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import MemberStatus, format_etcd_id
+from etcd_dr.domain.kubeadm.steps import MoveDuplicateManifests
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.journal import StepFacts
@@ -17,7 +18,7 @@ from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.source_data import planned_bump
 
 _STATUS_TIMEOUT_SECONDS = 2.0
-_SWITCH = steps.MoveDuplicateManifests | steps.FenceWriters | steps.StopEtcd
+_SWITCH = MoveDuplicateManifests | steps.FenceWriters | steps.StopEtcd
 
 
 def is_preparing(execution: RecoveryExecution) -> bool:

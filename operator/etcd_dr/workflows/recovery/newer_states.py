@@ -9,10 +9,10 @@ from datetime import datetime
 from functools import partial
 
 from etcd_dr.domain.changes.change_log import RestorePoint
-from etcd_dr.domain.nodes.talos import DATABASE_FILE
 from etcd_dr.domain.recovery.source_choice import end_of_log
 from etcd_dr.domain.recovery.steps import ComparedMember, ProtectWorkloads
 from etcd_dr.domain.snapshots.revision_bump import revision_of
+from etcd_dr.domain.talos.node_state import DATABASE_FILE
 from etcd_dr.domain.text import format_timestamp
 from etcd_dr.errors import EtcdError
 from etcd_dr.ports.files import PartialFile

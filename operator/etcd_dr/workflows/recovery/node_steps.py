@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from etcd_dr.domain.kubeadm.steps import StartFirstApiServer
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery import steps
@@ -21,10 +22,10 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import NodeError, NodeFault, RecoveryError, SnapshotNotFound
 from etcd_dr.hints import hint
 from etcd_dr.workflows.companions import read_companions
+from etcd_dr.workflows.kubeadm.node_fix_steps import start_etcd_as_before
 from etcd_dr.workflows.recovery.data_directories import built_directory
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.new_writes import check_final_revision
-from etcd_dr.workflows.recovery.node_fix_steps import start_etcd_as_before
 from etcd_dr.workflows.recovery.node_transfers import download_from_node
 from etcd_dr.workflows.recovery.staging_steps import fetch_on_node
 from etcd_dr.workflows.snapshots.catalog import read_catalog
@@ -45,7 +46,7 @@ def copy_data(step: steps.CopyData, execution: RecoveryExecution) -> StepFacts:
 
 
 def fence_writers(
-    step: steps.FenceWriters | steps.LiftFence | steps.StartFirstApiServer, execution: RecoveryExecution
+    step: steps.FenceWriters | steps.LiftFence | StartFirstApiServer, execution: RecoveryExecution
 ) -> StepFacts:
     node = execution.fencing_node(step.node)
     writers = node.fence_writers(recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline)

@@ -28,10 +28,9 @@ from etcd_dr.domain.members.observation import NOT_PROBED, Observation, ProbeRes
 from etcd_dr.domain.members.quorum import may_be_electing
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.distributions import DistributionServer
-from etcd_dr.domain.nodes.owners import pause_hints, resume_hints
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos_config import StoredConfig
+from etcd_dr.domain.pods.owners import pause_hints, resume_hints
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     AssessmentInput,
@@ -64,10 +63,11 @@ from etcd_dr.domain.recovery.source_choice import (
     select_log_restore_point,
 )
 from etcd_dr.domain.recovery.store_ownership import observed_members
-from etcd_dr.domain.recovery.talos_machines import plan_moves, with_moves
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.talos.machine_config import StoredConfig
+from etcd_dr.domain.talos.new_machines import plan_moves, with_moves
 from etcd_dr.errors import EtcdDrError, Failure, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock, Context, Pause
@@ -84,8 +84,8 @@ from etcd_dr.workflows.pinning import connect_to_member
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
 from etcd_dr.workflows.recovery.member_data import read_member_data
 from etcd_dr.workflows.recovery.past_recoveries import JournalSource, read_past_recoveries
-from etcd_dr.workflows.recovery.talos_config_files import with_stored_configs
 from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.talos.config_files import with_stored_configs
 
 ValueT = TypeVar("ValueT")
 CompareMembers = Callable[[AssessmentInput, Sequence[MemberAssessment]], DataComparison]

@@ -13,20 +13,24 @@ from pathlib import Path
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.findings import Finding
+from etcd_dr.domain.kubeadm.machine_findings import describe_machines
+from etcd_dr.domain.kubeadm.steps import CheckMachines
 from etcd_dr.domain.readiness.kit import passed_check, skipped_check, warning_check
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, StepFacts
-from etcd_dr.domain.recovery.machine_findings import describe_machines
 from etcd_dr.domain.recovery.node_checks import check_environment
 from etcd_dr.domain.recovery.past_failures import DataFault
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.stored_steps import Step
+from etcd_dr.domain.talos.steps import TalosCheckConfig, TalosCompareConfigs, TalosPreflight
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.hints import ShellCommand, combine_problems, hint
 from etcd_dr.ports.context import Clock
 from etcd_dr.workflows.journal.store import JournalRecorder
-from etcd_dr.workflows.recovery import machine_check, preflight, source_data, talos_config_check
+from etcd_dr.workflows.kubeadm import blank_machine_check as machine_check
+from etcd_dr.workflows.recovery import preflight, source_data
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.dialog import PlanningDialog, RestoreRequest
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
@@ -36,20 +40,21 @@ from etcd_dr.workflows.recovery.method_selection import Selection
 from etcd_dr.workflows.recovery.run_steps import run_step
 from etcd_dr.workflows.recovery.session import RecoverySession
 from etcd_dr.workflows.recovery.workload_preview import needs_preview, preview_workloads
+from etcd_dr.workflows.talos import config_check as talos_config_check
 
 _FRESH_SECONDS = 60.0
 """How long the result of checking a node can be used. The user may leave the confirmation prompt open for hours."""
 _PLANNING = "compare the nodes with the plan"
 _SECRETS_CHECK = "secrets"
 _CHECKS: Mapping[type[steps.PlanStep], tuple[str, str]] = {
-    steps.TalosPreflight: ("nodes", "every node is a control-plane node and accepts the os:admin role"),
+    TalosPreflight: ("nodes", "every node is a control-plane node and accepts the os:admin role"),
     steps.FetchSnapshot: ("snapshot", "the checksum and all database pages are valid"),
-    steps.CheckMachines: ("kubeadm", "kubeadm can set up the new machines"),
+    CheckMachines: ("kubeadm", "kubeadm can set up the new machines"),
 }
 """The name of each read-only step in the list of checks, and its description if it has passed."""
 _LATER_CHECKS: Mapping[type[steps.PlanStep], tuple[str, str]] = {
     steps.FetchSurvivor: ("member data", "the recovery verifies the member's database before it replaces any data"),
-    steps.TalosCheckConfig: (
+    TalosCheckConfig: (
         "machine configuration",
         "it contains the cluster's secrets, so the machines validate it only after you have confirmed the plan",
     ),
@@ -147,7 +152,7 @@ def check_plan(
             for step in plan.steps:
                 if type(step) in _LATER_CHECKS:
                     checks.add(skipped_check(*_LATER_CHECKS[type(step)]))
-                elif isinstance(step, steps.TalosCompareConfigs):
+                elif isinstance(step, TalosCompareConfigs):
                     with dialog.waiting_for(step.title):
                         _compare_configs(step, execution, checks)
                 elif isinstance(step, steps.Preflight) or (type(step) in _CHECKS and not checks.failures):
@@ -167,27 +172,27 @@ def add_consequences(selection: Selection, plan: Plan, checked: CheckedSteps, di
         return preview_workloads(plan, selection.overview.assessment, options, ports, is_fetched=True)
 
 
-def _run_check(step: steps.Step, execution: RecoveryExecution, checks: CheckResults, cleanup: ExitStack) -> None:
+def _run_check(step: Step, execution: RecoveryExecution, checks: CheckResults, cleanup: ExitStack) -> None:
     if isinstance(step, steps.Preflight):
         facts = preflight.check_needs(step, execution, checks)
         execution.recorder.write(EntryKind.DONE, step=step, facts=facts)
         return
-    if isinstance(step, steps.TalosPreflight):
+    if isinstance(step, TalosPreflight):
         preflight.check_this_machine(step, execution, checks)
     name, passed = _CHECKS[type(step)]
     with checks.attempt(name, passed=passed):
-        if isinstance(step, steps.CheckMachines):
+        if isinstance(step, CheckMachines):
             cleanup.callback(run_all, lambda machine: _delete_work_directory(machine.node, execution), step.machines)
             execution.recorder.write(EntryKind.DONE, step=step, facts=machine_check.inspect_machines(step, execution))
         elif not checks.failures and (error := run_step(step, execution)) is not None:
             if checks.raises and any(fault in error.context for fault in DataFault):
                 _remember_bad_data(execution, error)
             raise error
-    if isinstance(step, steps.TalosPreflight) and step.target and not checks.failures:
+    if isinstance(step, TalosPreflight) and step.target and not checks.failures:
         checks.add(passed_check("bootstrap", f"{step.target} can bootstrap etcd"))
 
 
-def _compare_configs(step: steps.TalosCompareConfigs, execution: RecoveryExecution, checks: CheckResults) -> None:
+def _compare_configs(step: TalosCompareConfigs, execution: RecoveryExecution, checks: CheckResults) -> None:
     if checks.failures:
         return
     if execution.plan.method is RecoveryMethod.REBUILD:
@@ -230,5 +235,5 @@ def _checked_steps(execution: RecoveryExecution) -> CheckedSteps:
         download_id,
         snapshot_file,
         execution.context.clock.monotonic(),
-        execution.facts_of(steps.CheckMachines),
+        execution.facts_of(CheckMachines),
     )

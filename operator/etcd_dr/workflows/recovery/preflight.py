@@ -17,6 +17,7 @@ from etcd_dr.domain.readiness.kit import passed_check, skipped_check
 from etcd_dr.domain.recovery import node_checks, steps
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.needs import Needs, needs_by_node
+from etcd_dr.domain.talos.steps import TalosPreflight
 from etcd_dr.domain.text import format_size
 from etcd_dr.errors import EtcdDrError, LocalStorageFull, NodeError, NodeFault
 from etcd_dr.hints import hint
@@ -53,7 +54,7 @@ def check_needs(step: steps.Preflight, execution: RecoveryExecution, checks: Che
 
 
 def check_this_machine(
-    step: steps.Preflight | steps.TalosPreflight, execution: RecoveryExecution, checks: CheckResults
+    step: steps.Preflight | TalosPreflight, execution: RecoveryExecution, checks: CheckResults
 ) -> StepFacts:
     """Check the store, the restore tool and the local disk space, and return the tool's version."""
     facts: StepFacts = {}

@@ -7,14 +7,14 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 
 from etcd_dr.domain.findings import Finding
-from etcd_dr.domain.readiness.kit import skipped_check
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
-from etcd_dr.domain.recovery.kubeadm_steps import with_webhook_steps
-from etcd_dr.domain.recovery.machine_findings import (
+from etcd_dr.domain.kubeadm.machine_findings import (
     RELAX_WEBHOOKS_FLAG,
     is_deadlock_certain,
     needs_consent,
 )
+from etcd_dr.domain.kubeadm.machine_plan import with_webhook_steps
+from etcd_dr.domain.readiness.kit import skipped_check
+from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.node_checks import check_environment
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.workload_plan import deletable_nodes, require_no_destruction, with_deleted_nodes

@@ -19,6 +19,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from types import UnionType
 
+from etcd_dr.domain.kubeadm.steps import DeleteNodes, RenewCertificates, StartFirstApiServer
+from etcd_dr.domain.pods.steps import BindVolume, ReserveVolume
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import (
     EntryKind,
@@ -30,6 +32,7 @@ from etcd_dr.domain.recovery.journal import (
 )
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.report import RecoveryReport, compose_report, report_markdown
+from etcd_dr.domain.talos.steps import TalosApplyConfig, TalosAwaitMembers, TalosBootstrap, TalosWipe
 from etcd_dr.domain.text import escape_unprintable, format_count, format_timestamp
 from etcd_dr.errors import (
     Cancelled,
@@ -77,16 +80,16 @@ _IRREVERSIBLE_STEP_WARNINGS: Mapping[type[steps.PlanStep] | UnionType, str] = {
         "missing. Restoring that snapshot would repeat the aborted recovery."
     ),
     steps.RestoreCompanions: "Control-plane files that the recovery restored remain on the nodes.",
-    steps.RenewCertificates: "The renewed certificates remain in place.",
-    steps.DeleteNodes: "The Nodes of the lost machines may remain deleted. The journal lists their labels and taints.",
-    steps.ReserveVolume: "The reattached PersistentVolumes remain reserved for their original PVCs.",
-    steps.BindVolume: "Volumes whose reclaim policy was set to Retain keep that policy.",
-    steps.TalosApplyConfig: "New machines that received a machine configuration keep it, with the cluster's secrets.",
-    steps.TalosWipe: "Aborting does not restore wiped nodes. This recovery saved copies of their previous data.",
-    steps.TalosBootstrap | steps.TalosAwaitMembers: (
+    RenewCertificates: "The renewed certificates remain in place.",
+    DeleteNodes: "The Nodes of the lost machines may remain deleted. The journal lists their labels and taints.",
+    ReserveVolume: "The reattached PersistentVolumes remain reserved for their original PVCs.",
+    BindVolume: "Volumes whose reclaim policy was set to Retain keep that policy.",
+    TalosApplyConfig: "New machines that received a machine configuration keep it, with the cluster's secrets.",
+    TalosWipe: "Aborting does not restore wiped nodes. This recovery saved copies of their previous data.",
+    TalosBootstrap | TalosAwaitMembers: (
         "If a new cluster was bootstrapped, it remains in place. Aborting does not undo changes on Talos nodes."
     ),
-    steps.LiftFence | steps.StartFirstApiServer: (
+    steps.LiftFence | StartFirstApiServer: (
         "Clients that read the recovered data can miss changes until they restart. Restart the kubelet on "
         "each worker node, then kube-proxy, CoreDNS, the network plugin, and your controllers and operators."
     ),

@@ -18,15 +18,13 @@ from contextlib import nullcontext
 from itertools import groupby
 
 from etcd_dr.concurrency import run_all
+from etcd_dr.domain.kubeadm.steps import AwaitApiServer, AwaitNodes, CheckMachines, VerifyKubernetes
 from etcd_dr.domain.recovery.journal import EntryKind, StepFacts
 from etcd_dr.domain.recovery.past_failures import DataFault
 from etcd_dr.domain.recovery.steps import (
     AcceptClusterId,
-    AwaitApiServer,
     AwaitMembersStep,
-    AwaitNodes,
     BuildData,
-    CheckMachines,
     CheckNewWrites,
     FetchSnapshot,
     FetchSurvivor,
@@ -35,13 +33,12 @@ from etcd_dr.domain.recovery.steps import (
     ProtectWorkloads,
     StageData,
     StartEtcd,
-    Step,
     TakeSnapshot,
-    TalosBootstrap,
     UploadSource,
     VerifyClusterStep,
-    VerifyKubernetes,
 )
+from etcd_dr.domain.recovery.stored_steps import Step
+from etcd_dr.domain.talos.steps import TalosBootstrap
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import (
     Cancelled,
@@ -52,7 +49,8 @@ from etcd_dr.errors import (
     StoreError,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.workflows.recovery import data_directories, node_steps, source_data, webhook_steps
+from etcd_dr.workflows.kubeadm import webhook_steps
+from etcd_dr.workflows.recovery import data_directories, node_steps, source_data
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
 from etcd_dr.workflows.recovery.new_writes import is_preparing

@@ -15,6 +15,8 @@ from etcd_dr import __version__
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.model import EncryptionSection
 from etcd_dr.config.target import Target
+from etcd_dr.domain.kubeadm.node_fixes import with_node_fixes
+from etcd_dr.domain.kubeadm.steps import DeleteNodes
 from etcd_dr.domain.nodes.environment import GONE_NODES, EnvironmentDifference, manual_comparison_hints
 from etcd_dr.domain.recovery.assessment import Assessment, CurrentClusterState, QuorumStatus, UserDeclaration
 from etcd_dr.domain.recovery.candidate import (
@@ -32,9 +34,8 @@ from etcd_dr.domain.recovery.method_choice import NO_CHOICE, RecoveryChoice, rec
 from etcd_dr.domain.recovery.method_order import less_destructive_methods
 from etcd_dr.domain.recovery.needs import needs_by_node
 from etcd_dr.domain.recovery.new_machines import lost_members
-from etcd_dr.domain.recovery.node_fixes import with_node_fixes
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
-from etcd_dr.domain.recovery.steps import DeleteNodes, ManualStep, ReplaceFiles, TalosCompareConfigs
+from etcd_dr.domain.recovery.steps import ManualStep, ReplaceFiles
 from etcd_dr.domain.recovery.version_comparison import VersionComparison
 from etcd_dr.domain.recovery.version_plan import with_version_choice
 from etcd_dr.domain.snapshots.catalog import Catalog
@@ -43,6 +44,7 @@ from etcd_dr.domain.snapshots.keys import AvailableKeys
 from etcd_dr.domain.snapshots.manifest import recipients_of
 from etcd_dr.domain.snapshots.selection import trust_snapshots
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.talos.steps import TalosCompareConfigs
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import (
     Cancelled,
@@ -90,13 +92,13 @@ from etcd_dr.workflows.recovery.plan import (
     snapshot_with_companions,
 )
 from etcd_dr.workflows.recovery.separate_nodes import find_obstacles
-from etcd_dr.workflows.recovery.talos_config_check import find_config_differences
 from etcd_dr.workflows.recovery.version_survey import compare_versions
 from etcd_dr.workflows.recovery.workload_preview import needs_preview, preview_workloads
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.encryption import derive_encryption
 from etcd_dr.workflows.snapshots.verify import VerifyDependencies
 from etcd_dr.workflows.store_writes import with_more_stores
+from etcd_dr.workflows.talos.config_check import find_config_differences
 
 _FILE_SECONDS = 15.0
 _MAX_NEW_BACKUPS = 20

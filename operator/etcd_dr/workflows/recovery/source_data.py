@@ -29,16 +29,17 @@ from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.environment import find_login_problem, format_other_users
 from etcd_dr.domain.nodes.platforms import get_platform
-from etcd_dr.domain.nodes.talos import DATABASE_FILE
 from etcd_dr.domain.records import parse_record
 from etcd_dr.domain.recovery.candidate import LogRestorePoint
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.past_failures import DataFault
-from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, FetchSurvivor, PlaceData, SetDataAside, Step
+from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, FetchSurvivor, PlaceData, SetDataAside
+from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, Manifest
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.talos.node_state import DATABASE_FILE
 from etcd_dr.domain.text import format_timestamp
 from etcd_dr.errors import (
     AccessDenied,

@@ -13,9 +13,9 @@ from functools import cached_property
 
 from etcd_dr import boltdb
 from etcd_dr.concurrency import run_all
+from etcd_dr.domain.kubeadm.steps import InitControlPlane
 from etcd_dr.domain.kubernetes_version import are_same_versions, minor_release, minor_releases, sorted_versions
 from etcd_dr.domain.nodes.installation import Installation
-from etcd_dr.domain.nodes.talos_config import parse_machine_config
 from etcd_dr.domain.objects.components import API_SERVER_KEYS, COMPONENT_KEY_PARTS, NODE_KEYS, ClusterComponents
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.former_manifests import (
@@ -31,6 +31,8 @@ from etcd_dr.domain.recovery.versions import format_minor_version, server_versio
 from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.static_pod_files import find_references, parse_static_pod
+from etcd_dr.domain.talos.machine_config import parse_machine_config
+from etcd_dr.domain.talos.steps import TalosCompareConfigs
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, EtcdError, NothingPossible
 from etcd_dr.ports.control_plane import KubeletNode
 from etcd_dr.workflows.companions import file_exists, try_read_companions
@@ -38,7 +40,7 @@ from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPorts
 from etcd_dr.workflows.recovery.plan import AssessmentResult
 from etcd_dr.workflows.recovery.source_data import fetch_from_store, source_file
-from etcd_dr.workflows.recovery.talos_config_check import read_configs
+from etcd_dr.workflows.talos.config_check import read_configs
 
 _MAX_NODES = 10_000
 
@@ -109,7 +111,7 @@ class _VersionSurvey:
         return self.open_ports()
 
     def compare(self) -> VersionComparison | None:
-        if any(isinstance(step, steps.InitControlPlane) for step in self.plan.steps):
+        if any(isinstance(step, InitControlPlane) for step in self.plan.steps):
             return self._compare_with_blank_machines()
         running = pod_versions(controlled_pods(self.plan, self.result.assessment))
         has_static_pods = any(API_SERVER in versions for versions in running.values())
@@ -170,7 +172,7 @@ class _VersionSurvey:
         return VersionComparison(restored, running, "kubeadm", obstacle=obstacle)
 
     def _read_talos_versions(self) -> RunningVersions:
-        step = next((step for step in self.plan.steps if isinstance(step, steps.TalosCompareConfigs)), None)
+        step = next((step for step in self.plan.steps if isinstance(step, TalosCompareConfigs)), None)
         if step is None:
             return {}
         try:

@@ -17,8 +17,8 @@ from typing import Protocol
 
 from etcd_dr import boltdb
 from etcd_dr.domain.database import DatabaseCopy
-from etcd_dr.domain.nodes.talos import DATABASE_FILE
 from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS, SnapshotLimits
+from etcd_dr.domain.talos.node_state import DATABASE_FILE
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import AccessDenied, EtcdError, LocalStorageFull, NoUsableMember
 from etcd_dr.hints import ShellCommand, hint

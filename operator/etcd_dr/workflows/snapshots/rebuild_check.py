@@ -146,7 +146,7 @@ def _check_machine_configs(
 ) -> Iterator[RebuildProblem]:
     """Yield the first problem of each kind. Readiness reports missing configurations from the manifest."""
     # Imported here so that a snapshot on another platform does not load the Talos models.
-    from etcd_dr.domain.snapshots.talos_rebuild_check import check_machine_config  # noqa: PLC0415
+    from etcd_dr.domain.talos.reprovision_check import check_machine_config  # noqa: PLC0415
 
     problems: dict[str, RebuildProblem] = {}
     for file in files:

@@ -22,10 +22,10 @@ from websocket import ABNF, WebSocket, WebSocketException
 from builders.command_line import CommandLine
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
-from etcd_dr.adapters.kubernetes import port_forward
-from etcd_dr.adapters.kubernetes.members import StatefulSetMembers
 from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.adapters.member_probe import HttpMemberProbe
+from etcd_dr.adapters.pods import port_forward
+from etcd_dr.adapters.pods.members import StatefulSetMembers
 from etcd_dr.config.connections import EtcdInPods, EtcdSection
 from etcd_dr.errors import ConfigError, EtcdError, MemberNotAsked, MemberUnreachable
 from fakes.etcd import FakeCluster

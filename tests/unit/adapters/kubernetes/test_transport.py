@@ -21,10 +21,10 @@ from websocket import ABNF
 from etcd_dr.adapters.kubernetes import stream
 from etcd_dr.adapters.kubernetes.api import KubernetesApi, WatchEvent
 from etcd_dr.adapters.kubernetes.login import open_api
-from etcd_dr.adapters.kubernetes.port_forward import PortForward
-from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority, TlsFiles
-from etcd_dr.adapters.platforms.utility_pod import as_node_errors
+from etcd_dr.adapters.pods.port_forward import PortForward
+from etcd_dr.adapters.pods.statefulset import StatefulSetApi
+from etcd_dr.adapters.pods.utility_pod import as_node_errors
 from etcd_dr.errors import ApiDenied, ConfigError, NodeDenied
 from fakes.loopback import Http, closed_port, listening, server_tls
 from fakes.pod_api import ServerStream

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.platforms.pods import PodNode, StatefulSetControlPlane
+from etcd_dr.adapters.pods.control_plane import PodNode, StatefulSetControlPlane
 from etcd_dr.config.connections import PodsSection
 from fakes.pod_api import PodApi
 

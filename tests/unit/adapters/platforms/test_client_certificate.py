@@ -8,8 +8,8 @@ import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority
-from etcd_dr.adapters.platforms.client_certificate import ClientTls, read_client_tls
-from etcd_dr.adapters.platforms.shell import LocalShell, NodeSession
+from etcd_dr.adapters.nodes.client_certificate import ClientTls, read_client_tls
+from etcd_dr.adapters.nodes.shell import LocalShell, NodeSession
 from etcd_dr.domain.nodes.discovery import NodeClientFiles
 
 NOW = datetime(2026, 8, 20, tzinfo=UTC)

@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 
-from etcd_dr.adapters.platforms import scripts
+from etcd_dr.adapters.nodes import scripts
 
 BODY = b"kind: Pod\n"
 

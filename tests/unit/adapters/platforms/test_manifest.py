@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import yaml
 
-from etcd_dr.adapters.platforms.manifest import (
+from etcd_dr.adapters.kubeadm.manifest import (
     ManifestUnreadable,
     container_and_program,
     manifest_for_join,

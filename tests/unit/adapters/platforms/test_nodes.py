@@ -11,15 +11,15 @@ from typing import Any, get_args
 import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.platforms.inspection import NodeProbe
-from etcd_dr.adapters.platforms.kubernetes_pods import KubernetesNode
-from etcd_dr.adapters.platforms.local import local_node
-from etcd_dr.adapters.platforms.selection import open_nodes
-from etcd_dr.adapters.platforms.shell import AfterMarkerWriter, LocalShell, NodeSession
-from etcd_dr.adapters.platforms.static_pod import StaticPodService
+from etcd_dr.adapters.kubeadm.kubernetes_pods import KubernetesNode
+from etcd_dr.adapters.kubeadm.static_pod import StaticPodService
+from etcd_dr.adapters.nodes.inspection import NodeProbe
+from etcd_dr.adapters.nodes.local import local_node
+from etcd_dr.adapters.nodes.shell import AfterMarkerWriter, LocalShell, NodeSession
 from etcd_dr.config.connections import ControlPlaneSection, LocalSection, NodeSection, StaticPodSection
 from etcd_dr.domain.nodes.platforms import ConfigurablePlatform
 from etcd_dr.errors import NodeFault
+from etcd_dr.wiring.platforms import open_nodes
 from fakes.clock import FakeClock
 from real.peers.stub_node import StubNode
 

@@ -9,7 +9,7 @@ from contextlib import closing
 
 import pytest
 
-from etcd_dr.adapters.platforms.pod_exec import ExecInterrupted, ExecSession, open_exec
+from etcd_dr.adapters.pods.pod_exec import ExecInterrupted, ExecSession, open_exec
 from fakes.pod_api import PodApi
 
 DEADLINE = 120

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from etcd_dr.adapters.etcd_settings import EtcdSettings
-from etcd_dr.adapters.platforms.pods import _container_overrides
-from etcd_dr.adapters.platforms.scheduling_gate import _template_patch
-from etcd_dr.adapters.platforms.utility_pod import build_utility_pod
-from etcd_dr.domain.nodes.statefulset import STATEFULSET_LABEL, StatefulSet
+from etcd_dr.adapters.pods.control_plane import _container_overrides
+from etcd_dr.adapters.pods.scheduling_gate import _template_patch
+from etcd_dr.adapters.pods.utility_pod import build_utility_pod
+from etcd_dr.domain.pods.statefulset import STATEFULSET_LABEL, StatefulSet
 from fakes.statefulset import StatefulSetDocuments
 
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"

@@ -10,12 +10,12 @@ from typing import get_args
 import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.platforms.pods import StatefulSetControlPlane
-from etcd_dr.adapters.platforms.selection import open_nodes
+from etcd_dr.adapters.pods.control_plane import StatefulSetControlPlane
 from etcd_dr.config.connections import ControlPlaneSection, LocalSection, NodeSection, PodsSection
 from etcd_dr.domain.nodes.platforms import ConfigurablePlatform, get_platform
 from etcd_dr.ports.control_plane import ControlPlane, FencingNode, FetchingNode, KubeletNode, SchedulingBlocker
 from etcd_dr.ports.kubeadm import KubeadmNode
+from etcd_dr.wiring.platforms import open_nodes
 from fakes.control_plane import FakeControlPlane
 from fakes.pod_api import PodApi
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.platforms.systemd import format_join_drop_in
-from etcd_dr.adapters.platforms.systemd_unit import SystemdUnit, parse_environment_file, raw_exec_start
+from etcd_dr.adapters.nodes.systemd_unit import SystemdUnit, parse_environment_file, raw_exec_start
+from etcd_dr.adapters.systemd.service import format_join_drop_in
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.errors import NodeDenied, NodeError, NodeFault
 from real.peers.stub_node import StubNode

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from etcd_dr.adapters.platforms import this_host
+from etcd_dr.adapters.nodes import this_host
 from etcd_dr.config.connections import SshSection
 
 pytestmark = pytest.mark.skipif(shutil.which("ssh") is None, reason="install openssh-client")

@@ -12,10 +12,10 @@ import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.kubernetes import stream
-from etcd_dr.adapters.platforms import utility_pod
-from etcd_dr.adapters.platforms.pods import PodNode, StatefulSetControlPlane
-from etcd_dr.adapters.platforms.scheduling_gate import SchedulingGate
-from etcd_dr.adapters.platforms.selinux import SelinuxLevels
+from etcd_dr.adapters.pods import utility_pod
+from etcd_dr.adapters.pods.control_plane import PodNode, StatefulSetControlPlane
+from etcd_dr.adapters.pods.scheduling_gate import SchedulingGate
+from etcd_dr.adapters.pods.selinux import SelinuxLevels
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.errors import NodeDenied, NodeError, NodeFault
 from etcd_dr.hints import hint_commands

@@ -12,7 +12,7 @@ from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.talos.members import TalosMember, TalosNodes
 from etcd_dr.config.connections import TalosSection
 from etcd_dr.domain.members.observation import HttpProbe, MemberMetrics
-from etcd_dr.domain.nodes.talos import ETCD_SPEC
+from etcd_dr.domain.talos.node_state import ETCD_SPEC
 from etcd_dr.errors import EtcdError, MemberTimeout, MemberUnreachable
 from fakes.loopback import closed_port
 from fakes.talos import FakeFleet, FakeTalosProbe

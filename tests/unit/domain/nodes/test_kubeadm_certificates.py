@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_dr.domain.nodes.kubeadm_certificates import can_renew
+from etcd_dr.domain.kubeadm.certificates import can_renew
 from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
 from fakes.host_observations import NOW, YESTERDAY
 

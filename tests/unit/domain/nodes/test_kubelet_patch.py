@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_dr.domain.nodes.kubelet_patch import find_overrides, fit_overrides
+from etcd_dr.domain.kubeadm.kubelet_patch import find_overrides, fit_overrides
 
 CLUSTER = {"kind": "KubeletConfiguration", "syncFrequency": "0s", "featureGates": {"A": True, "B": True}, "maxPods": 50}
 EXISTING = {"/sys/devices/system/cpu/cpu1", "/sys/fs/cgroup/system.slice", "/etc/dns.conf"}

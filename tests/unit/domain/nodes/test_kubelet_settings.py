@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 import pytest
 
-from etcd_dr.domain.nodes.kubelet_settings import KubeletSettings
+from etcd_dr.domain.kubeadm.kubelet_settings import KubeletSettings
 
 FLAGS = "/var/lib/kubelet/kubeadm-flags.env"
 DOCKER = "/run/cri-dockerd.sock"

@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from builders.kubeadm_files import static_pod
-from etcd_dr.domain.nodes.manifest_edits import ManifestEdits, api_server_address, find_edits, with_encryption_config
+from etcd_dr.domain.kubeadm.manifest_edits import ManifestEdits, api_server_address, find_edits, with_encryption_config
 
 OLD = "10.0.0.1"
 NEW = "10.0.0.7"

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.nodes.statefulset import StatefulSet
+from etcd_dr.domain.pods.statefulset import StatefulSet
 from fakes.statefulset import StatefulSetDocuments
 
 VALUES = {("configMap", "state"): {"A": "$(POD)", "B": "map"}, ("secret", "keys"): {"word": "secret"}}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_dr.domain.nodes.talos import etcd_quota_bytes, extra_flags, forces_new_cluster
+from etcd_dr.domain.talos.node_state import etcd_quota_bytes, extra_flags, forces_new_cluster
 
 
 def spec(name: str, value: object) -> dict[str, object]:

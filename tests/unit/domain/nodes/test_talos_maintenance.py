@@ -8,16 +8,16 @@ from typing import Any
 import pytest
 import yaml
 
-from etcd_dr.domain.nodes.talos import TalosVersion
-from etcd_dr.domain.nodes.talos_config import companion_host, parse_machine_config
-from etcd_dr.domain.nodes.talos_documents import redact_error
-from etcd_dr.domain.nodes.talos_maintenance import (
+from etcd_dr.domain.talos.config_documents import redact_error
+from etcd_dr.domain.talos.machine_config import companion_host, parse_machine_config
+from etcd_dr.domain.talos.maintenance import (
     MaintenanceMachine,
     find_misfits,
     find_version_misfits,
     predict_address,
     predict_etcd_version,
 )
+from etcd_dr.domain.talos.node_state import TalosVersion
 
 MAC = "52:54:00:12:34:56"
 MACHINE = MaintenanceMachine(

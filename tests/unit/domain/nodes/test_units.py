@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_dr.domain.nodes.units import UnitCandidate, choose_unit
+from etcd_dr.domain.systemd.units import UnitCandidate, choose_unit
 
 URL = "https://10.0.0.1:2380"
 MAIN = UnitCandidate("main", urls=frozenset({URL}))

@@ -11,6 +11,9 @@ from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.members.observation import NOT_PROBED, ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.pods.volumes import (
+    VolumeReservation,
+)
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     MemberAssessment,
@@ -21,9 +24,6 @@ from etcd_dr.domain.recovery.assessment import (
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions
 from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
 from etcd_dr.domain.recovery.step_list import StepList
-from etcd_dr.domain.recovery.volumes import (
-    VolumeReservation,
-)
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Failure
 from fakes.catalog import State, catalog_of, snapshot

@@ -11,7 +11,6 @@ from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.members.observation import NOT_PROBED, Observation, ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos import MountUsage, ServiceReport, TalosReport, TalosVersion
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     AssessmentInput,
@@ -25,6 +24,7 @@ from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin
 from etcd_dr.domain.recovery.planner import build_plan, propose_candidates
+from etcd_dr.domain.talos.node_state import MountUsage, ServiceReport, TalosReport, TalosVersion
 from etcd_dr.errors import Failure
 from fakes.catalog import catalog_of, snapshot
 from fakes.clock import START_TIME

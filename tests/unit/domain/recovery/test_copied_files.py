@@ -6,8 +6,8 @@ import pytest
 import yaml
 
 from builders.kubeadm_files import MANIFESTS, static_pod
-from etcd_dr.domain.recovery.copied_files import adapt_file, find_interfaces, find_mount_points, find_named_hosts
-from etcd_dr.domain.recovery.steps import KubeadmMachine
+from etcd_dr.domain.kubeadm.copied_files import adapt_file, find_interfaces, find_mount_points, find_named_hosts
+from etcd_dr.domain.kubeadm.steps import KubeadmMachine
 
 FIRST = KubeadmMachine(node="new1", name="new1", address="10.0.0.7")
 SECOND = KubeadmMachine(node="new2", name="new2", address="10.0.0.1")

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from builders.webhook_cluster import manifest
+from etcd_dr.domain.kubeadm.endpoint_references import EndpointChange
 from etcd_dr.domain.objects.body import ObjectBody
 from etcd_dr.domain.objects.stored import StoredObject
-from etcd_dr.domain.recovery.endpoint_references import EndpointChange
 
 NEW_HOST = EndpointChange("10.0.0.1:6443", "api.example:8443")
 HOST = "KUBERNETES_SERVICE_HOST"

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 import yaml
 
-from etcd_dr.domain.nodes.kubeadm import KubeadmSettings, parse_api_endpoint, replace_server
+from etcd_dr.domain.kubeadm import machine_requirements as machine_checks
+from etcd_dr.domain.kubeadm.settings import KubeadmSettings, parse_api_endpoint, replace_server
+from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.nodes.node_objects import MachineName, NodeObject
-from etcd_dr.domain.recovery import machine_checks
-from etcd_dr.domain.recovery.steps import CheckMachines, KubeadmMachine
 from etcd_dr.errors import NodeFault, RecoveryError, UsageError
 
 FIRST = KubeadmMachine(node="cp1", name="cp1", address="10.0.0.7")

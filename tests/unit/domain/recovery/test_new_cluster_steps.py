@@ -15,6 +15,7 @@ from builders.planner_input import (
     with_launch,
 )
 from builders.planning import PlanningHarness
+from etcd_dr.domain.kubeadm.steps import AwaitApiServer, AwaitNodes, RemoveAddresses, RestartKubelet, VerifyKubernetes
 from etcd_dr.domain.members.observation import NOT_PROBED
 from etcd_dr.domain.nodes.disk_space import restored_size_bytes
 from etcd_dr.domain.recovery import steps
@@ -230,10 +231,10 @@ def test_verifies_the_bumped_revision_before_it_starts_and_tests_kubernetes() ->
     later_phases = range(verify.phase + 1, plan[-1].phase + 1)
     assert [[type(step) for step in plan if step.phase == phase] for phase in later_phases] == [
         [steps.LiftFence, steps.AcceptClusterId],
-        [steps.AwaitApiServer, steps.TakeSnapshot],
-        [steps.RestartKubelet],
-        [steps.VerifyKubernetes],
-        [steps.AwaitNodes],
+        [AwaitApiServer, steps.TakeSnapshot],
+        [RestartKubelet],
+        [VerifyKubernetes],
+        [AwaitNodes],
     ]
 
 
@@ -242,7 +243,7 @@ def test_removes_stale_addresses_before_starting_the_clients() -> None:
 
     plan = new_cluster_plan(cluster(member("cp1", MemberVerdict.WIPED)), stale_address_keys=keys)
 
-    [remove] = steps_of(plan, steps.RemoveAddresses)
+    [remove] = steps_of(plan, RemoveAddresses)
     assert (remove.keys, remove.endpoint) == (keys, "https://cp1:2379")
     assert remove.phase < steps_of(plan, steps.LiftFence)[0].phase
 

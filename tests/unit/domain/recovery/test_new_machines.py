@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from builders.planning import ALL_MEMBERS, PlanningHarness
+from etcd_dr.domain.kubeadm.steps import JoinControlPlane
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.method_order import method_for_new_machines
@@ -36,7 +37,7 @@ def test_one_plan_replaces_every_lost_machine(lost: list[str], method: RecoveryM
 
     assert result.plan.method is method
     assert result.plan.new_machines == {f"new-{name}": name for name in lost}
-    assert [step.node for step in result.steps(steps.JoinControlPlane)] == joined
+    assert [step.node for step in result.steps(JoinControlPlane)] == joined
     assert result.unrecovered_members == {}
     assert Plan.model_validate_json(result.plan.model_dump_json()).digest == result.plan.digest
 

@@ -16,9 +16,9 @@ from etcd_dr.domain.recovery.steps import (
     FetchSnapshot,
     SetDataAside,
     TakeSnapshot,
-    TalosCopyData,
     VerifyCluster,
 )
+from etcd_dr.domain.talos.steps import TalosCopyData
 from etcd_dr.hints import ShellCommand, hint
 
 _NOON = datetime(2026, 8, 20, 12, 0, tzinfo=UTC)

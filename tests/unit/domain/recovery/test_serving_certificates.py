@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from etcd_dr.domain.kubeadm.serving_certificates import find_waiting_kubelets, serving_certificate_tasks
 from etcd_dr.domain.objects.body import ObjectBody
 from etcd_dr.domain.objects.stored import StoredObject
-from etcd_dr.domain.recovery.serving_certificates import find_waiting_kubelets, serving_certificate_tasks
 
 
 def request(revision: int, node: str, *conditions: str, signer: str = "kubelet-serving") -> StoredObject:

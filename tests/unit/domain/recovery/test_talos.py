@@ -21,14 +21,14 @@ from etcd_dr.domain.recovery.new_cluster import expected_ids
 from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planner import propose_candidates
-from etcd_dr.domain.recovery.steps import (
+from etcd_dr.domain.talos.methods import IN_CONTAINER, REPLACE_CONTAINER, join_obstacle
+from etcd_dr.domain.talos.steps import (
     TalosBootstrap,
     TalosDefragmentMember,
     TalosDisarmAlarms,
     TalosRemoveMember,
     TalosWipe,
 )
-from etcd_dr.domain.recovery.talos import IN_CONTAINER, REPLACE_CONTAINER, join_obstacle
 from fakes.clock import START_TIME
 from unit.domain.recovery.talos_nodes import (
     CATALOG,

@@ -8,7 +8,6 @@ import pytest
 
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.members.observation import NOT_PROBED
-from etcd_dr.domain.recovery import talos
 from etcd_dr.domain.recovery.assessment import (
     MemberVerdict,
     NodeInspection,
@@ -16,7 +15,8 @@ from etcd_dr.domain.recovery.assessment import (
 )
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.new_cluster import choose_new_members
-from etcd_dr.domain.recovery.talos import IN_CONTAINER
+from etcd_dr.domain.talos import methods as talos
+from etcd_dr.domain.talos.methods import IN_CONTAINER
 from unit.domain.recovery.talos_nodes import (
     HAS_DATA,
     UNREACHABLE_NODE,

@@ -11,8 +11,6 @@ import pytest
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos_config import MachineConfig, StoredConfig
-from etcd_dr.domain.nodes.talos_maintenance import MaintenanceMachine
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     AssessmentInput,
@@ -24,8 +22,10 @@ from etcd_dr.domain.recovery.assessment import (
 from etcd_dr.domain.recovery.assessor import assess
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.steps import TalosApplyConfig
-from etcd_dr.domain.recovery.talos_machines import plan_moves
+from etcd_dr.domain.talos.machine_config import MachineConfig, StoredConfig
+from etcd_dr.domain.talos.maintenance import MaintenanceMachine
+from etcd_dr.domain.talos.new_machines import plan_moves
+from etcd_dr.domain.talos.steps import TalosApplyConfig
 from etcd_dr.workflows.snapshots.commit import topology_of
 from fakes.catalog import catalog_of
 from fakes.clock import START_TIME

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_dr.domain.nodes.talos_config import MachineConfig, parse_machine_config
-from etcd_dr.domain.recovery.talos_peers import TalosPeer, check_peers
-from etcd_dr.domain.recovery.talos_versions import compare_with_survivors
+from etcd_dr.domain.talos.machine_config import MachineConfig, parse_machine_config
+from etcd_dr.domain.talos.peers import TalosPeer, check_peers
+from etcd_dr.domain.talos.versions import compare_with_survivors
 
 MEMBER, JOINER, LOST, BALANCER = "10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.100"
 

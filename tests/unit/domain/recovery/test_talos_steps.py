@@ -7,13 +7,25 @@ import pytest
 from builders.planning_result import StepT, assert_step_order
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.disk_space import WAL_BYTES
-from etcd_dr.domain.recovery import steps, talos
+from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import (
     MemberVerdict,
 )
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.talos import methods as talos
+from etcd_dr.domain.talos.steps import (
+    TalosAwaitMembers,
+    TalosBootstrap,
+    TalosCopyData,
+    TalosDisarmAlarms,
+    TalosPreflight,
+    TalosReboot,
+    TalosRemoveMember,
+    TalosVerifyCluster,
+    TalosWipe,
+)
 from unit.domain.recovery.talos_nodes import (
     HAS_DATA,
     assess_nodes,
@@ -45,8 +57,8 @@ def test_disk_space_and_bootstrap_timeout_grow_with_the_database(
 
     plan = plan_for(assessment, RecoveryMethod.REBUILD)
 
-    assert only_step(plan, steps.TalosPreflight).local_bytes_needed == local_bytes
-    assert only_step(plan, steps.TalosBootstrap).deadline_seconds == timeout_minutes * 60
+    assert only_step(plan, TalosPreflight).local_bytes_needed == local_bytes
+    assert only_step(plan, TalosBootstrap).deadline_seconds == timeout_minutes * 60
 
 
 def test_download_build_backup_and_wipe_never_overlap() -> None:
@@ -55,8 +67,8 @@ def test_download_build_backup_and_wipe_never_overlap() -> None:
     assert (
         only_step(plan, steps.FetchSurvivor).phase
         < only_step(plan, steps.BuildData).phase
-        < only_step(plan, steps.TalosCopyData).phase
-        < only_step(plan, steps.TalosWipe).phase
+        < only_step(plan, TalosCopyData).phase
+        < only_step(plan, TalosWipe).phase
     )
 
 
@@ -64,14 +76,14 @@ def test_download_build_backup_and_wipe_never_overlap() -> None:
 def test_allows_twelve_minutes_for_each_joining_node(node_count: int, timeout_minutes: int) -> None:
     plan = plan_for(assess_nodes(*(node(number + 1) for number in range(node_count))), RecoveryMethod.RESTORE)
 
-    assert only_step(plan, steps.TalosAwaitMembers).deadline_seconds == timeout_minutes * 60
+    assert only_step(plan, TalosAwaitMembers).deadline_seconds == timeout_minutes * 60
 
 
 def test_checks_reboots_and_monitors_the_only_node() -> None:
     plan = plan_for(assess_nodes(failed_node(1)), RecoveryMethod.START)
 
-    assert_step_order(plan, [steps.TalosPreflight, steps.TalosReboot, steps.TalosAwaitMembers])
-    assert only_step(plan, steps.TalosAwaitMembers).via == "10.0.0.1"
+    assert_step_order(plan, [TalosPreflight, TalosReboot, TalosAwaitMembers])
+    assert only_step(plan, TalosAwaitMembers).via == "10.0.0.1"
 
 
 def test_disarms_a_false_corrupt_alarm() -> None:
@@ -79,17 +91,15 @@ def test_disarms_a_false_corrupt_alarm() -> None:
 
     plan = plan_for(assessment, RecoveryMethod.REPAIR)
 
-    assert_step_order(plan, [steps.TalosDisarmAlarms, steps.TalosVerifyCluster])
+    assert_step_order(plan, [TalosDisarmAlarms, TalosVerifyCluster])
 
 
 def test_replacement_backs_up_the_cluster_and_the_member_before_the_wipe() -> None:
     plan = plan_for(serving_cluster(third=MemberVerdict.DAMAGED), RecoveryMethod.REPLACE)
 
-    assert_step_order(
-        plan, [steps.TalosPreflight, steps.TakeSnapshot, steps.TalosCopyData, steps.TalosRemoveMember, steps.TalosWipe]
-    )
-    assert only_step(plan, steps.TalosCopyData).node == "10.0.0.3"
-    assert only_step(plan, steps.TalosWipe).node == "10.0.0.3"
+    assert_step_order(plan, [TalosPreflight, steps.TakeSnapshot, TalosCopyData, TalosRemoveMember, TalosWipe])
+    assert only_step(plan, TalosCopyData).node == "10.0.0.3"
+    assert only_step(plan, TalosWipe).node == "10.0.0.3"
 
 
 def test_replacement_sends_requests_only_to_responding_members() -> None:
@@ -99,7 +109,7 @@ def test_replacement_sends_requests_only_to_responding_members() -> None:
 
     talos.plan_existing_cluster(plan, candidate_for(assessment, RecoveryMethod.REPLACE))
 
-    [removal] = [step for step in plan if isinstance(step, steps.TalosRemoveMember)]
-    [wait] = [step for step in plan if isinstance(step, steps.TalosAwaitMembers)]
+    [removal] = [step for step in plan if isinstance(step, TalosRemoveMember)]
+    [wait] = [step for step in plan if isinstance(step, TalosAwaitMembers)]
     assert removal.via == ("10.0.0.2", "10.0.0.4", "10.0.0.5")
     assert wait.via == "10.0.0.2"

@@ -9,12 +9,13 @@ from typing import Any
 import pytest
 
 from etcd_dr.domain.nodes.etcd import DataState
-from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.candidate import PlanOptions
-from etcd_dr.domain.recovery.volumes import (
+from etcd_dr.domain.pods.steps import AbandonVolumes, BindVolume, CheckVolumes
+from etcd_dr.domain.pods.volumes import (
     RELEASED_AT_ANNOTATION,
     find_volume_problems,
 )
+from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.candidate import PlanOptions
 from unit.domain.recovery.pod_cluster import ALL_PODS, RELEASE_TIME, PodCluster, member_data
 
 MINUTE = timedelta(minutes=1)
@@ -32,7 +33,7 @@ def test_volumes_must_reach_the_last_verified_snapshot_before_the_last_release(c
     cluster.save_snapshot(RELEASE_TIME, revision=900)
     cluster.save_snapshot(RELEASE_TIME + MINUTE, revision=5)
 
-    [check] = cluster.steps(steps.CheckVolumes)
+    [check] = cluster.steps(CheckVolumes)
 
     assert check.lowest_revision == 900
     assert check.volumes == {"etcd-0": ("pv-0",), "etcd-1": ("pv-1",), "etcd-2": ("pv-2",)}
@@ -42,14 +43,14 @@ def test_unverified_snapshot_sets_no_minimum_revision(cluster: PodCluster) -> No
     cluster.save_snapshot(RELEASE_TIME - MINUTE, state="unverified")
     cluster.lose_pvcs(*ALL_PODS)
 
-    assert cluster.steps(steps.CheckVolumes)[0].lowest_revision == 0
+    assert cluster.steps(CheckVolumes)[0].lowest_revision == 0
 
 
 def test_volume_may_lag_behind_the_store_if_other_members_have_the_data(cluster: PodCluster) -> None:
     cluster.save_snapshot(RELEASE_TIME - MINUTE, revision=900)
     cluster.lose_pvcs("etcd-1")
 
-    assert cluster.steps(steps.CheckVolumes)[0].lowest_revision == 0
+    assert cluster.steps(CheckVolumes)[0].lowest_revision == 0
     assert cluster.steps(steps.VerifyCluster)[0].lowest_revision == 1000
 
 
@@ -68,14 +69,14 @@ def test_compares_the_volume_with_the_most_advanced_member(
     cluster.update_member("etcd-0", applied_index=lagging, revision=lagging)
     cluster.update_member("etcd-2", applied_index=leading, revision=leading)
 
-    assert cluster.steps(steps.CheckVolumes)[0].serving_revision == leading
+    assert cluster.steps(CheckVolumes)[0].serving_revision == leading
 
 
 def test_uses_the_member_ids_of_a_running_cluster(cluster: PodCluster) -> None:
     cluster.lose_pvcs("etcd-1")
     cluster.update_member("etcd-1", id=9)
 
-    [check] = cluster.steps(steps.CheckVolumes)
+    [check] = cluster.steps(CheckVolumes)
     [wait] = cluster.steps(steps.AwaitCluster)
 
     assert check.member_ids == ("1", "9", "3")
@@ -93,7 +94,7 @@ def test_uses_the_stored_member_list_of_a_stopped_cluster(cluster: PodCluster) -
     cluster.lose_pvcs("etcd-0", "etcd-1")
     cluster.stop("etcd-2")
 
-    [check] = cluster.steps(steps.CheckVolumes)
+    [check] = cluster.steps(CheckVolumes)
 
     assert check.member_ids == ("1", "2", "3")
     assert check.serving_revision is None
@@ -113,7 +114,7 @@ def test_moves_data_aside_before_binding_volumes(cluster: PodCluster) -> None:
     cluster.run_on_new_pvcs(*ALL_PODS)
     del cluster.documents.volumes["pv-2"]
 
-    assert cluster.steps(steps.SetDataAside)[0].phase < cluster.steps(steps.BindVolume)[0].phase
+    assert cluster.steps(steps.SetDataAside)[0].phase < cluster.steps(BindVolume)[0].phase
 
 
 def test_starts_a_stopped_member_together_with_the_reattached_members(cluster: PodCluster) -> None:
@@ -136,7 +137,7 @@ def test_preserves_the_release_time_only_for_an_unambiguous_volume(cluster: PodC
     cluster.lose_pvcs("etcd-0", "etcd-1")
     cluster.set_release_time("pv-1", RELEASE_TIME - 60 * MINUTE)
 
-    unambiguous, outdated = cluster.steps(steps.BindVolume, PlanOptions(volumes=("pv-0", "pv-1")))
+    unambiguous, outdated = cluster.steps(BindVolume, PlanOptions(volumes=("pv-0", "pv-1")))
 
     assert unambiguous.notes[RELEASED_AT_ANNOTATION] == RELEASE_TIME.isoformat()
     assert outdated.notes[RELEASED_AT_ANNOTATION] == "unknown"
@@ -147,7 +148,7 @@ def test_abandons_only_the_other_volumes_of_the_reattached_member(cluster: PodCl
     cluster.add_released_volume("older", pod="etcd-1", at=RELEASE_TIME - MINUTE)
     cluster.add_released_volume("unrelated", pod="etcd-2", at=RELEASE_TIME - MINUTE)
 
-    [abandon] = cluster.steps(steps.AbandonVolumes, PlanOptions(volumes=("pv-1",)))
+    [abandon] = cluster.steps(AbandonVolumes, PlanOptions(volumes=("pv-1",)))
 
     assert abandon.volumes == ("older",)
 
@@ -155,8 +156,8 @@ def test_abandons_only_the_other_volumes_of_the_reattached_member(cluster: PodCl
 # The check of the reattached data
 
 
-def check_step(**expected: Any) -> steps.CheckVolumes:
-    return steps.CheckVolumes(id="check", phase=0, volumes={}, **expected)
+def check_step(**expected: Any) -> CheckVolumes:
+    return CheckVolumes(id="check", phase=0, volumes={}, **expected)
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,8 @@ import pytest
 
 from builders.talos_secrets import TalosSecrets, encode
 from etcd_dr.domain.nodes.expectations import ControlPlaneFacts
-from etcd_dr.domain.nodes.talos_secrets import fingerprint_machine_config
-from etcd_dr.domain.snapshots.talos_comparison import BLOCKING_CODES, ExpectedSecrets, check_firewalls, compare_secrets
+from etcd_dr.domain.talos.config_comparison import BLOCKING_CODES, ExpectedSecrets, check_firewalls, compare_secrets
+from etcd_dr.domain.talos.secrets import fingerprint_machine_config
 
 ORIGINAL = TalosSecrets()
 NEW = TalosSecrets()

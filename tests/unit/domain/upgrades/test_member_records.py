@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from crc32c import crc32c
 
-from etcd_dr.adapters.platforms.member_files import read_member_records
+from etcd_dr.adapters.nodes.member_files import read_member_records
 from etcd_dr.boltdb.single_pages import PeekFailed
 from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.members.member_records import (

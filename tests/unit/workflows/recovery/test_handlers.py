@@ -9,9 +9,10 @@ from typing import get_args
 import pytest
 
 from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.ports.control_plane import FencingNode, KubeletNode
 from etcd_dr.ports.kubeadm import KubeadmNode
-from etcd_dr.ports.volumes import Volumes
+from etcd_dr.ports.pods import Volumes
 from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
 
 STEP_TYPES = {
@@ -50,7 +51,7 @@ def names_used_by(*functions: object) -> set[str]:
 
 
 def test_every_step_type_can_be_stored_in_a_plan() -> None:
-    [union, _] = get_args(steps.Step)
+    [union, _] = get_args(Step)
 
     assert set(get_args(union)) == STEP_TYPES
 

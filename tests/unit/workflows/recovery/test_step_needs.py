@@ -18,16 +18,17 @@ import pytest
 import tree_sitter_bash
 from tree_sitter import Language, Node, Parser
 
-from etcd_dr.adapters.platforms.kubeadm import ShellKubeadmNode
-from etcd_dr.adapters.platforms.scripts import PREAMBLE
+from etcd_dr.adapters.kubeadm.node import ShellKubeadmNode
+from etcd_dr.adapters.nodes.scripts import PREAMBLE
+from etcd_dr.domain.kubeadm.steps import RenewCertificates
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.needs import step_needs
 from etcd_dr.ports.control_plane import Node as NodePort
 from etcd_dr.ports.kubeadm import KubeadmNode
-from etcd_dr.ports.volumes import Volumes
+from etcd_dr.ports.pods import Volumes
 from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
 
-_ADAPTERS = "etcd_dr.adapters.platforms"
+_ADAPTERS = "etcd_dr.adapters.nodes"
 _SHARED_MODULES = (
     "node",
     "data_directory",
@@ -186,5 +187,5 @@ def test_step_declares_every_program_that_it_runs(step_type: type[steps.PlanStep
 
 def test_finds_the_programs_of_a_step() -> None:
     assert "tar" in programs_of(steps.PlaceData, "systemd")
-    assert "kubeadm" in programs_of(steps.RenewCertificates, "static-pod")
+    assert "kubeadm" in programs_of(RenewCertificates, "static-pod")
     assert "tar" not in programs_of(steps.FenceWriters, "static-pod")

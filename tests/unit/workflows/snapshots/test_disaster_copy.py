@@ -6,7 +6,7 @@ import pytest
 
 from builders.environment import FakeEnvironment
 from etcd_dr.adapters.scratch import DirectoryScratch
-from etcd_dr.domain.nodes.talos import DATABASE_FILE, FileEntry
+from etcd_dr.domain.talos.node_state import DATABASE_FILE, FileEntry
 from etcd_dr.errors import AccessDenied, Cancelled, LocalStorageFull, MemberUnreachable, NoUsableMember
 from etcd_dr.ports.files import ScratchSpace
 from etcd_dr.workflows.snapshots.disaster_copy import open_best_copy

@@ -24,9 +24,9 @@ from etcd_dr.domain.members.cluster_view import active_alarms
 from etcd_dr.domain.members.observation import EndpointObservation, Histogram, MemberMetrics
 from etcd_dr.domain.nodes.disk_space import find_disk_shortages
 from etcd_dr.domain.nodes.etcd import COPY_DELETED_DATABASE, DataState
-from etcd_dr.domain.nodes.platforms import talosctl
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos import DATA_DIRECTORY, TalosReport
+from etcd_dr.domain.talos.advice import talosctl
+from etcd_dr.domain.talos.node_state import DATA_DIRECTORY, TalosReport
 from etcd_dr.hints import ShellCommand, hint
 
 MEASURE_AGAIN_HINT = hint(

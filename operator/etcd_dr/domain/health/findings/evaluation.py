@@ -24,14 +24,12 @@ from etcd_dr.domain.health.findings import (
     manifests,
     member_files,
     membership,
-    pods,
     reachability,
     readiness,
     services,
     store,
     upgrades,
 )
-from etcd_dr.domain.health.findings.pod_hints import adapt_to_pods
 from etcd_dr.domain.health.findings.rule import Rule
 from etcd_dr.domain.health.log_causes import CAUSES
 from etcd_dr.domain.health.readiness_facts import ReadinessFacts
@@ -40,9 +38,11 @@ from etcd_dr.domain.health.upgrade_facts import UpgradeFacts
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.members.urls import url_host_port
-from etcd_dr.domain.nodes.talos import TalosReport
+from etcd_dr.domain.pods import findings as pods
+from etcd_dr.domain.pods.hints import adapt_to_pods
 from etcd_dr.domain.readiness.redundancy import evaluate_redundancy
 from etcd_dr.domain.readiness.verdict import Readiness, estimate_recovery_time, rebuild_status, select_reasons
+from etcd_dr.domain.talos.node_state import TalosReport
 from etcd_dr.errors import AccessDenied
 
 _RULE_MODULES: Mapping[type, Sequence[ModuleType]] = {

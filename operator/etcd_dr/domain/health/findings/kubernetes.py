@@ -33,9 +33,9 @@ from etcd_dr.domain.health.log_causes import LogCause
 from etcd_dr.domain.health.log_times import lines_since
 from etcd_dr.domain.members.observation import to_remote_time
 from etcd_dr.domain.members.urls import url_host_port
-from etcd_dr.domain.nodes.platforms import RESTART_KUBELET, talosctl
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos import TalosReport, items_or_empty, mapping_or_empty
+from etcd_dr.domain.talos.advice import RESTART_KUBELET, talosctl
+from etcd_dr.domain.talos.node_state import TalosReport, items_or_empty, mapping_or_empty
 from etcd_dr.domain.text import collapse_whitespace, format_count, join_host_port, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 

@@ -13,9 +13,15 @@ from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservati
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.members.observation import ClockReading, EndpointObservation, confirmed_skew_seconds
-from etcd_dr.domain.nodes.platforms import talosctl
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos import SETTLED_STAGES, TalosReport, is_time_synced, items_or_empty, mapping_or_empty
+from etcd_dr.domain.talos.advice import talosctl
+from etcd_dr.domain.talos.node_state import (
+    SETTLED_STAGES,
+    TalosReport,
+    is_time_synced,
+    items_or_empty,
+    mapping_or_empty,
+)
 from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.hints import ShellCommand, hint
 

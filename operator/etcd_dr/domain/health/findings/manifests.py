@@ -17,9 +17,10 @@ from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.duplicate_manifests import find_duplicates
 from etcd_dr.domain.nodes.etcd import ConfigFileFault, LaunchConfig
 from etcd_dr.domain.nodes.misplaced_manifests import ManifestChoice, choose_manifest
-from etcd_dr.domain.nodes.platforms import new_node_command, talosctl
+from etcd_dr.domain.nodes.platforms import new_node_command
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos import TalosReport, forces_new_cluster
+from etcd_dr.domain.talos.advice import talosctl
+from etcd_dr.domain.talos.node_state import TalosReport, forces_new_cluster
 from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint
 

@@ -18,10 +18,11 @@ from etcd_dr.domain.health.report import LOCAL_ONLY_URL_MESSAGE
 from etcd_dr.domain.members.observation import EndpointObservation
 from etcd_dr.domain.members.urls import same_host_port
 from etcd_dr.domain.nodes.etcd import parse_flags
-from etcd_dr.domain.nodes.platforms import get_platform, talosctl, wipe_etcd_command
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos import TalosReport, items_or_empty, mapping_or_empty
 from etcd_dr.domain.stored_membership import RoleEvidence
+from etcd_dr.domain.talos.advice import talosctl, wipe_etcd_command
+from etcd_dr.domain.talos.node_state import TalosReport, items_or_empty, mapping_or_empty
 from etcd_dr.domain.text import format_count, singular_or_plural
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.hints import ShellCommand, hint

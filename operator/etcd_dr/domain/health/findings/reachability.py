@@ -20,7 +20,7 @@ from etcd_dr.domain.members.cluster_view import NO_LEADER, local_faults
 from etcd_dr.domain.members.observation import EndpointObservation, Histogram, MemberMetrics, ProbeResult, increase
 from etcd_dr.domain.nodes.platforms import Platform, show_certificate_command
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos import TalosReport
+from etcd_dr.domain.talos.node_state import TalosReport
 from etcd_dr.domain.text import format_count, singular_or_plural
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import AccessDenied, Failure, MemberTimeout, NodeDenied, TlsRefused

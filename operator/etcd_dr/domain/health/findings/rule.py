@@ -24,9 +24,9 @@ from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.health.upgrade_facts import UpgradeFacts
 from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, ProbeResult
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.statefulset import StatefulSet, StatefulSetReport
-from etcd_dr.domain.nodes.talos import TalosReport
+from etcd_dr.domain.pods.statefulset import StatefulSet, StatefulSetReport
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.talos.node_state import TalosReport
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,9 +34,9 @@ from etcd_dr.domain.health.log_times import last_log_time, lines_since
 from etcd_dr.domain.members.observation import to_remote_time
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.kubelet_crashes import crash_hint
-from etcd_dr.domain.nodes.platforms import talosctl, wipe_etcd_command
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos import RECOVERABLE_STATES, TalosReport
+from etcd_dr.domain.talos.advice import talosctl, wipe_etcd_command
+from etcd_dr.domain.talos.node_state import RECOVERABLE_STATES, TalosReport
 from etcd_dr.domain.text import collapse_whitespace, join_host_port
 from etcd_dr.hints import ShellCommand, fill_hint, hint
 

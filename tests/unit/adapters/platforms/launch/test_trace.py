@@ -12,12 +12,12 @@ import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.etcd_settings import READ_CONFIG
-from etcd_dr.adapters.platforms.inspection import NodeProbe
-from etcd_dr.adapters.platforms.launch.node_host import NodeHost
-from etcd_dr.adapters.platforms.launch.settings import EtcdStart, find_join_settings, resolve_start
-from etcd_dr.adapters.platforms.launch.trace import trace
-from etcd_dr.adapters.platforms.launch.values import LaunchCommand, Untraceable
-from etcd_dr.adapters.platforms.shell import LocalShell, NodeSession
+from etcd_dr.adapters.nodes.inspection import NodeProbe
+from etcd_dr.adapters.nodes.launch.node_host import NodeHost
+from etcd_dr.adapters.nodes.launch.settings import EtcdStart, find_join_settings, resolve_start
+from etcd_dr.adapters.nodes.launch.trace import trace
+from etcd_dr.adapters.nodes.launch.values import LaunchCommand, Untraceable
+from etcd_dr.adapters.nodes.shell import LocalShell, NodeSession
 
 # Prints its working directory, its arguments and its ETCD_* variables.
 STAND_IN = r"""#!/bin/sh

@@ -15,9 +15,9 @@ from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.statefulset import StatefulSetReport
+from etcd_dr.domain.pods.statefulset import StatefulSetReport
 from etcd_dr.errors import ApiDenied
-from etcd_dr.workflows.health.observe_pods import PodsObserver
+from etcd_dr.workflows.pods.observe import PodsObserver
 from fakes.catalog import catalog_of, snapshot
 from fakes.clock import START_TIME, FakeClock
 from fakes.host_observations import HOST_EXAMPLES

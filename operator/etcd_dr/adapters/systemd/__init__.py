@@ -1,0 +1,1 @@
+"""Finds and controls the systemd unit that runs etcd on a node."""

@@ -1,0 +1,1 @@
+"""The commands and output for etcd in a StatefulSet."""

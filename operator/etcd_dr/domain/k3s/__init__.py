@@ -1,0 +1,1 @@
+"""The rules for k3s, whose server embeds etcd."""

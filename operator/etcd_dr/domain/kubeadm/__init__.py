@@ -1,0 +1,1 @@
+"""The rules for kubeadm, which runs the control plane as static pods."""

@@ -1,0 +1,118 @@
+"""The commands and hints for kubeadm."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping
+from typing import ClassVar
+
+from etcd_dr.domain.members.observation import CertificateRole
+from etcd_dr.domain.nodes.platforms import RENEWAL_HINTS, Platform, new_node_command
+from etcd_dr.hints import ShellCommand, hint
+
+_KUBEADM_RENEWAL_COMMANDS: Mapping[str, str] = {
+    "server": "kubeadm certs renew etcd-server",
+    "peer": "kubeadm certs renew etcd-peer",
+}
+
+
+class StaticPodPlatform(Platform):
+    """A platform that runs etcd as a static pod.
+
+    Its etcdctl commands run in the etcd container and use kubeadm's certificates.
+    """
+
+    # A node is slow while its control plane restarts. SSH detects a node that is down without this timeout.
+    inspection_timeout_seconds = 90.0
+    has_kubelet = True
+    accepts_new_nodes = True
+    distribution = "Kubernetes"
+    timings: ClassVar[Mapping[str, float]] = {"fence_seconds": 6, "stop_seconds": 8, "start_seconds": 4}
+    settings_location = (
+        "/etc/kubernetes/manifests/etcd.yaml on the node (also change etcd.local.extraArgs in the kubeadm-config "
+        "ConfigMap, from which kubeadm regenerates that file)"
+    )
+    start_and_log = "cat /etc/kubernetes/manifests/etcd.yaml\ncrictl logs $(crictl ps -aq --name etcd | head -1)"
+    process_and_log = "tail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log"
+    start_etcd = "ls /etc/kubernetes/manifests/etcd.yaml && systemctl restart --no-block kubelet"
+    stop_etcd = "mv --backup=numbered /etc/kubernetes/manifests/etcd.yaml /root/"
+    restart_etcd = "timeout 60 crictl stop --timeout 20 $(crictl ps -q --name '^etcd$')"
+    # The kubelet restarts the stopped container.
+    restart_api_server = "crictl ps -q --name '^kube-apiserver$' | xargs -r timeout 60 crictl stop"
+    renew_all = hint(
+        "Check the expiration dates, then renew the certificates with kubeadm:",
+        ShellCommand("kubeadm certs check-expiration"),
+        ShellCommand("kubeadm certs renew all"),
+        "Restart kube-apiserver, kube-controller-manager and kube-scheduler, so that they load the new certificates:",
+        ShellCommand(
+            "timeout 60 crictl stop --timeout 20 "
+            "$(crictl ps -q --name '^kube-(apiserver|controller-manager|scheduler)$')"
+        ),
+    )
+    _ETCDCTL = (
+        "etcdctl --cacert=/etc/kubernetes/pki/etcd/ca.crt --cert=/etc/kubernetes/pki/etcd/server.crt "
+        "--key=/etc/kubernetes/pki/etcd/server.key"
+    )
+
+    def etcdctl(self, endpoint: str, *arguments: str) -> str:
+        return self.etcdctl_on_any_member(shlex.join([f"--endpoints={endpoint}", *arguments]))
+
+    def etcdctl_on_any_member(self, arguments: str) -> str:
+        return f"crictl exec $(crictl ps -q --name '^etcd$') {self._ETCDCTL} {arguments}"
+
+    def cancel_downgrade_on_3_5(self) -> str:
+        return f"{self._ETCDCTL} downgrade cancel"
+
+    def change_version_hint(self, release: str, *, program: str = "") -> str:
+        return (
+            "In /etc/kubernetes/manifests/etcd.yaml, set the image to etcd "
+            f"{release}{f' ({program})' if program else ''} and remove any settings that this version does not "
+            "support. The kubelet restarts etcd when you save the file. For the settings used before a kubeadm "
+            "upgrade, see /etc/kubernetes/tmp/kubeadm-backup-manifests-*."
+        )
+
+    def force_raft_snapshot_hint(self) -> str:
+        return (
+            "To force a raft snapshot, add --snapshot-count=1 to the command in "
+            "/etc/kubernetes/manifests/etcd.yaml. Wait two minutes so that Kubernetes makes enough writes, then "
+            "remove the flag. Do this on one node at a time."
+        )
+
+    def select_version_hint(self, release: str) -> str:
+        return hint(
+            "To make kubeadm install this version, set etcd.local.imageTag in its configuration, for example to "
+            f"{release}-0:",
+            ShellCommand("kubectl -n kube-system edit configmap kubeadm-config"),
+            "Remove the setting after the upgrade. Otherwise, etcd stays pinned to that version.",
+        )
+
+    def renew_certificate_hint(self, role: CertificateRole) -> str:
+        if role in _KUBEADM_RENEWAL_COMMANDS:
+            return hint(f"{RENEWAL_HINTS[role]} On the node, run:", ShellCommand(_KUBEADM_RENEWAL_COMMANDS[role]))
+        if role == "client":
+            return hint(
+                "All certificates usually expire together. Renew them on each control-plane node:",
+                ShellCommand("kubeadm certs renew all"),
+                "Then restart the control-plane pods as described in `etcd-dr docs runbooks/certificates`. If the "
+                "client certificate is a copy, copy it again.",
+            )
+        return super().renew_certificate_hint(role)
+
+    def add_member_hint(self) -> str:
+        return hint("To add a blank machine to the control plane, run:", new_node_command())
+
+    def rejoin_hint(self) -> str:
+        return hint(
+            "Join the node with kubeadm. First, get the join command and the certificate key on another "
+            "control-plane node:",
+            ShellCommand("kubeadm token create --print-join-command"),
+            ShellCommand("kubeadm init phase upload-certs --upload-certs"),
+            "If the joining node was previously part of a cluster, reset it. Run this command only on the joining "
+            "node, because it deletes the node's etcd data and Kubernetes configuration:",
+            ShellCommand("kubeadm reset"),
+            "Then run the join command on the joining node with these additional options:",
+            ShellCommand("kubeadm join ... --control-plane --certificate-key KEY"),
+        )
+
+
+IMPLEMENTATION = StaticPodPlatform()

@@ -1,0 +1,77 @@
+"""The tasks that remain after kubeadm has set up new machines. They depend on what the `check-machines` step found."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+
+from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG
+from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.hints import ShellCommand, hint
+
+
+def new_machine_tasks(checked: StepFacts) -> Iterator[str]:
+    yield from _identity_tasks(checked)
+    yield from _settings_tasks(checked)
+
+
+def _identity_tasks(checked: StepFacts) -> Iterator[str]:
+    new_keys = str(checked.get("new_keys") or "").split(", ")
+    old_endpoint = checked.get("old_endpoint")
+    endpoint = checked.get("endpoint")
+    if "ca.crt" in new_keys:
+        yield hint(
+            "The cluster has a new CA, so replace all kubeconfigs and join the workers again.",
+            "Create the kubeconfigs from /etc/kubernetes/admin.conf.",
+            "To get the join command for the workers, run on a control-plane node:",
+            ShellCommand("kubeadm token create --print-join-command"),
+            "When a worker's Node is NotReady, reset the worker, which stops its pods, and run the join command on it:",
+            ShellCommand("kubeadm reset"),
+        )
+    elif old_endpoint != endpoint:
+        # A worker that uses a local proxy keeps it.
+        expression = f"/localhost\\|127.0.0.1/!s|server: https://.*|server: https://{endpoint}|"
+        names = f" ({workers})" if (workers := checked.get("disconnected_workers")) else ""
+        yield hint(
+            f"The API endpoint has changed from {old_endpoint} to {endpoint}, so update all workers{names} and other "
+            "clients.",
+            "Run on each worker:",
+            ShellCommand(f"sed -i {shlex.quote(expression)} {KUBELET_KUBECONFIG}"),
+            ShellCommand("timeout 60 systemctl restart kubelet"),
+            "Also change the endpoint in your kubeconfigs.",
+        )
+    if "sa.key" in new_keys:
+        yield (
+            "The cluster has a new service account key, so restart all pods that use the Kubernetes API, and recreate "
+            "the Secrets of long-lived tokens."
+        )
+    if checked.get("uses_supplied_ca_key"):
+        yield hint(
+            "Remove the keys of the external CA from the control-plane nodes and from new snapshots. See:",
+            ShellCommand("etcd-dr docs hardened-clusters"),
+        )
+
+
+def _settings_tasks(checked: StepFacts) -> Iterator[str]:
+    if dropped := checked.get("dropped_edits"):
+        yield f"If you need them, apply these settings of the old manifests, which were not carried over: {dropped}."
+    if carried := checked.get("carried_edits"):
+        yield (
+            f"Add these manifest edits to the kubeadm-config ConfigMap, or `kubeadm upgrade` removes them: {carried}."
+        )
+    if (fields := checked.get("kubelet_patch")) and not checked.get("has_etcd_service"):
+        yield f"Pass your patches to the next `kubeadm upgrade`, or it resets these kubelet settings: {fields}."
+    if dropped := checked.get("dropped_kubelet_flags"):
+        yield f"If you need them, apply these kubelet settings, which were not carried over: {dropped}."
+    if labels := checked.get("location_labels"):
+        yield f"Unless a cloud controller does so, label the new Nodes with their own location: {labels}."
+    if files := checked.get("outdated_backends"):
+        yield f"On the surviving nodes, replace the lost machines with the new ones in {files}, and reload haproxy."
+    if checked.get("has_etcd_service"):
+        yield hint(
+            "Put the new machines in your installer's inventory, and run the installer (for Kubespray, cluster.yml).",
+            "Until then, surviving API servers use only the old etcd addresses, and a local proxy on the workers uses "
+            "only the old API servers. Kubespray's proxy reads them from /etc/nginx/nginx.conf.",
+        )
+    if static_pods := checked.get("static_pods"):
+        yield f"Check these copied static pods for settings that must differ between nodes: {static_pods}."

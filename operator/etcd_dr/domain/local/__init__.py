@@ -1,0 +1,1 @@
+"""The rules for etcd processes on the local machine, which the demo and the tests use."""

@@ -1,0 +1,1 @@
+"""The rules for etcd in a StatefulSet."""

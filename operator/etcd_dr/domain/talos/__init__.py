@@ -1,0 +1,1 @@
+"""The rules for Talos, whose nodes have a machine API but no shell."""

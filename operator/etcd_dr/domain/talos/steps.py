@@ -1,0 +1,258 @@
+"""The step types that use the Talos machine API."""
+
+from __future__ import annotations
+
+from typing import Any, Literal
+
+from pydantic import Field
+
+from etcd_dr.domain.recovery.steps import (
+    AwaitMembersStep,
+    CompactHistoryStep,
+    DefragmentMemberStep,
+    DisarmAlarmsStep,
+    NodeStep,
+    PlanStep,
+    RemoveMemberStep,
+    VerifyClusterStep,
+)
+
+
+class TalosRemoveMember(RemoveMemberStep):
+    uses_machine_api = True
+    kind: Literal["talos-remove-member"] = "talos-remove-member"
+    via: tuple[str, ...]
+
+    @property
+    def contact_points(self) -> tuple[str, ...]:
+        return self.via
+
+
+class TalosAwaitMembers(AwaitMembersStep):
+    """Wait for the nodes to join. Talos adds them as learners and promotes them one at a time."""
+
+    uses_machine_api = True
+    kind: Literal["talos-await-members"] = "talos-await-members"
+    title: str = "wait for {nodes} to join the cluster"
+    why: str = "Talos adds the nodes automatically, one learner at a time. Each node can take several minutes"
+    check: str = "every node has joined as a healthy voting member, and no node is still a learner"
+    via: str = Field(description="a node that is already a member")
+    nodes: tuple[str, ...]
+
+    @property
+    def contact_points(self) -> tuple[str, ...]:
+        return tuple(dict.fromkeys((self.via, *self.nodes)))
+
+
+class TalosCompactHistory(CompactHistoryStep):
+    """Compact the keyspace through the etcd API, because the Talos API cannot compact."""
+
+    kind: Literal["talos-compact"] = "talos-compact"
+    title: str = "compact old revisions if etcd client certificates are configured"
+    why: str = (
+        "compaction removes old revisions so that their space can be freed. The Talos API cannot compact, "
+        "so this step needs etcd client certificates. If none are configured, only space that is already "
+        "unused is freed"
+    )
+    check: str = (
+        "old revisions are compacted up to the current revision. If the etcd API is unavailable, the "
+        "journal records that compaction was skipped"
+    )
+
+
+class TalosDefragmentMember(DefragmentMemberStep):
+    """Defragment the member on a Talos node. This step requires the os:operator or os:admin role."""
+
+    uses_machine_api = True
+    kind: Literal["talos-defragment"] = "talos-defragment"
+    title: str = "defragment {member} on {node}"
+
+    @property
+    def contact_points(self) -> tuple[str, ...]:
+        return (self.node,)
+
+
+class TalosDisarmAlarms(DisarmAlarmsStep):
+    """Disarm alarms on Talos. The step fails if another type of alarm is active, because Talos disarms all alarms."""
+
+    uses_machine_api = True
+    kind: Literal["talos-disarm"] = "talos-disarm"
+    check: str = (
+        "no alarm is active afterward. This step disarms alarms only if all databases are below their quota "
+        "and no other type of alarm is active"
+    )
+    kinds: tuple[str, ...]
+    via: tuple[str, ...]
+
+    @property
+    def contact_points(self) -> tuple[str, ...]:
+        return self.via
+
+    @property
+    def alarm_kinds(self) -> tuple[str, ...]:
+        return self.kinds
+
+
+class TalosVerifyCluster(VerifyClusterStep):
+    uses_machine_api = True
+    kind: Literal["talos-verify"] = "talos-verify"
+    check: str = (
+        "all members report the same voting members, leader and hash. No alarm is active, and the revision "
+        "is at least {lowest_revision}. The report lists any comparison that was skipped"
+    )
+    nodes: tuple[str, ...]
+
+    @property
+    def contact_points(self) -> tuple[str, ...]:
+        return self.nodes
+
+
+class TalosPreflight(PlanStep):
+    """Check that every Talos node is ready for the recovery.
+
+    Each node must accept the os:admin role, have the machine type `controlplane`, and have a synchronized clock and
+    enough disk space.
+    """
+
+    kind: Literal["talos-preflight"] = "talos-preflight"
+    title: str = "run preflight checks"
+    why: str = (
+        "the cluster may have changed since the plan was created. The recovery also requires the os:admin role on "
+        "every node"
+    )
+    check: str = (
+        "every node is a control-plane node and accepts the os:admin role, and the required disk space and tools "
+        "are available"
+    )
+    nodes: tuple[str, ...]
+    target: str = Field(default="", description="the node to bootstrap; empty if there is none")
+    target_bytes_needed: int = 0
+    local_bytes_needed: int = 0
+    etcdutl_minor: str | None = None
+
+
+class TalosCompareConfigs(PlanStep):
+    """Compare the current or planned machine configurations with each other and the data. This step is read-only."""
+
+    kind: Literal["talos-compare-configs"] = "talos-compare-configs"
+    title: str = "check the machine configurations"
+    why: str = "with other secrets, etcd would be healthy, but Kubernetes could not use its data"
+    check: str = "every node has the cluster's CAs and keys, and can find and reach the other members"
+    peer_addresses: dict[str, tuple[str, ...]] = Field(description="the addresses of the member on each node")
+    lost_addresses: tuple[str, ...] = Field(
+        default=(), exclude_if=lambda value: not value, description="the addresses of the machines that are lost"
+    )
+    endpoint_addresses: dict[str, tuple[str, ...]] = Field(
+        default_factory=dict,
+        exclude_if=lambda value: not value,
+        description="the addresses of the Kubernetes endpoint in the configuration for each new machine",
+    )
+
+
+class TalosCopyData(NodeStep):
+    """Copy each file in /var/lib/etcd from a node to this machine, and inspect the database."""
+
+    kind: Literal["talos-copy-data"] = "talos-copy-data"
+    title: str = "copy /var/lib/etcd from {node} to this machine"
+    why: str = (
+        "the wipe deletes the data on the node, and Talos cannot keep a backup there. After the wipe, the only copy "
+        "is on this machine"
+    )
+    check: str = "every file has the expected size, and the database checksum is recorded in the journal"
+
+
+class TalosConfigStep(NodeStep):
+    """A step that sends a machine configuration to a machine in maintenance mode."""
+
+    fingerprint: str = Field(min_length=1, description="the certificate that the machine must present")
+    snapshot_id: str = Field(description="the snapshot that has the configuration; empty for a local file")
+    file: str = Field(description="the name of the configuration in the snapshot's control-plane files, or its path")
+    digest: str = Field(description="the digest of that file")
+    moves_from: str = Field(
+        default="",
+        exclude_if=lambda value: not value,
+        description="the machine's address in maintenance mode, if `node` is a static address in the configuration",
+    )
+
+    @property
+    def maintenance_address(self) -> str:
+        return self.moves_from or self.node
+
+    def placeholder_values(self) -> dict[str, Any]:
+        source = f"{self.file} in snapshot {self.snapshot_id}" if self.snapshot_id else self.file
+        return super().placeholder_values() | {"source": source, "machine": self.maintenance_address}
+
+
+class TalosCheckConfig(TalosConfigStep):
+    """Let Talos validate the configuration in a dry run. This step is read-only."""
+
+    kind: Literal["talos-check-config"] = "talos-check-config"
+    title: str = "check that {machine} accepts the machine configuration"
+    why: str = "Talos validates the configuration against its version and the machine before any node is changed"
+    check: str = "the machine's certificate has the fingerprint {fingerprint}, and a dry run succeeds"
+
+
+class TalosApplyConfig(TalosConfigStep):
+    kind: Literal["talos-apply-config"] = "talos-apply-config"
+    title: str = "apply the machine configuration to {machine} and wait for it to boot"
+    why: str = "{source} makes the machine a control-plane node of this cluster"
+    check: str = "the node authenticates with the cluster's CA, and its etcd service has started or waits for a cluster"
+
+
+class TalosWipe(NodeStep):
+    """Wipe the partitions in `labels` and wait for the node to reboot.
+
+    The step never requests a graceful reset and never wipes the entire disk.
+    """
+
+    kind: Literal["talos-wipe"] = "talos-wipe"
+    title: str = "wipe {labels} on {node} and reboot the node"
+    why: str = (
+        "Talos initializes a member only in an empty data directory. The machine configuration and secrets are kept"
+    )
+    check: str = "the node has a new boot ID, and its data directory is empty"
+    labels: tuple[str, ...] = Field(min_length=1)
+
+
+class TalosAwaitReady(PlanStep):
+    kind: Literal["talos-await-ready"] = "talos-await-ready"
+    title: str = "wait for all nodes to be ready for bootstrap"
+    why: str = (
+        "all data directories must be empty before the bootstrap. Otherwise, a member could join the new cluster "
+        "with outdated data"
+    )
+    check: str = (
+        "every node has booted, its clock is synchronized, and its data directory is empty. The etcd service is "
+        "waiting for the bootstrap (state Preparing) or has timed out while waiting"
+    )
+    nodes: tuple[str, ...]
+    deadline_seconds: float
+
+
+class TalosBootstrap(PlanStep):
+    """Upload the prepared snapshot to one node, bootstrap the node immediately, and wait until etcd is healthy.
+
+    The data directories on the nodes in `others` must be empty. Old data could be mistaken for the new cluster's data,
+    because both can have the same IDs.
+    """
+
+    kind: Literal["talos-bootstrap"] = "talos-bootstrap"
+    title: str = "upload the prepared snapshot to {node} and bootstrap the cluster"
+    why: str = "only one node is bootstrapped, because a second bootstrap would create a second cluster"
+    check: str = (
+        "etcd on this node is healthy and has the expected member ID. If the restore fails, etcd-dr shows the Talos "
+        "error"
+    )
+    member: str
+    labels: tuple[str, ...] = Field(
+        min_length=1, description="the partitions to wipe again if the restore fails and leaves data behind"
+    )
+    others: tuple[str, ...] = ()
+    deadline_seconds: float
+
+
+class TalosReboot(NodeStep):
+    kind: Literal["talos-reboot"] = "talos-reboot"
+    title: str = "reboot {node}"
+    why: str = "the Talos API cannot start etcd directly, but Talos starts etcd at boot"
+    check: str = "the node has a new boot ID"

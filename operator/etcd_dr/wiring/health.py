@@ -1,0 +1,217 @@
+"""Builds the health checks and the inspection of the nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from contextlib import AbstractContextManager, closing
+from dataclasses import replace
+from datetime import timedelta
+from functools import cache, partial
+from typing import TYPE_CHECKING
+
+from etcd_dr.adapters.context import CancellablePause
+from etcd_dr.config.connections import NodeSection
+from etcd_dr.config.target import Target
+from etcd_dr.domain.thresholds import Thresholds
+from etcd_dr.errors import (
+    ConfigError,
+    EtcdError,
+    Failure,
+    KubernetesError,
+)
+from etcd_dr.ports.context import Context
+from etcd_dr.wiring.members import (
+    EmptyClusterObserver,
+    cluster_observer,
+    connect_etcd,
+    member_timeout_seconds,
+    open_control_plane,
+    platform_for_hints,
+    require_statefulset,
+    talos_nodes,
+)
+
+if TYPE_CHECKING:
+    from etcd_dr.adapters.talos.members import TalosNodes
+
+if TYPE_CHECKING:
+    from etcd_dr.adapters.talos.members import TalosNodes
+    from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
+    from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
+    from etcd_dr.domain.nodes.report import NodeAccess
+    from etcd_dr.domain.pods.statefulset import StatefulSetReport
+    from etcd_dr.domain.snapshots.snapshot import Snapshot
+    from etcd_dr.ports.keys import KeyClient
+    from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
+    from etcd_dr.workflows.health.check_health import HealthMonitor
+    from etcd_dr.workflows.nodes.examine import EtcdCheckOptions
+    from etcd_dr.workflows.pods.observe import PodsObserver
+
+
+def make_health_monitor(target: Target, context: Context, *, cluster: str) -> HealthMonitor:
+    from etcd_dr.workflows.health.check_health import HealthMonitor
+
+    has_only_backups = target.external_backups is not None and not target.has_members
+    return HealthMonitor(
+        cluster=cluster,
+        observer=EmptyClusterObserver(context.clock) if has_only_backups else cluster_observer(target, context),
+        events=context.events,
+        thresholds=Thresholds().with_overrides(target.health.thresholds),
+        platform=platform_for_hints(target),
+        pods=_pods_observer(target, context),
+        has_data_of=partial(_has_snapshot_data, target, context),
+    )
+
+
+def _has_snapshot_data(target: Target, context: Context, snapshot: Snapshot, revision: int) -> bool:
+    from etcd_dr.workflows.readiness.ownership import has_snapshot_data
+
+    def open_client() -> AbstractContextManager[KeyClient]:
+        timeout_seconds = target.health.timeout.total_seconds()
+        return connect_etcd(target.require_etcd(), context).open_key_client(context, timeout_seconds=timeout_seconds)
+
+    return has_snapshot_data(snapshot, revision, open_client=open_client)
+
+
+def _pods_observer(target: Target, context: Context) -> PodsObserver | None:
+    section = target.control_plane.pods if target.control_plane is not None else None
+    if section is None:
+        return None
+    from etcd_dr.adapters.pods.statefulset import open_statefulset
+    from etcd_dr.workflows.pods.observe import PodsObserver
+
+    # Connect during the first health check, so that an authentication failure is reported as a finding.
+    open_once = cache(lambda: open_statefulset(section))
+
+    def read(*, with_volumes: bool) -> StatefulSetReport:
+        with closing(open_once()) as pods:
+            return pods.report(with_volumes=with_volumes)
+
+    return PodsObserver(read, context.clock)
+
+
+def node_access(target: Target, context: Context, *, starts_pods: bool = False) -> tuple[NodeAccess, ...]:
+    """Check whether this machine can access each configured node, and return one result per node.
+
+    If etcd runs in pods, only Kubernetes permissions are checked by default. Set `starts_pods` to also check volume
+    access by starting a pod.
+    """
+    from etcd_dr.domain.nodes.report import NodeAccess
+    from etcd_dr.workflows.nodes.access import check_node_access, check_talos_access
+
+    try:
+        section = target.control_plane.active_pods if target.control_plane is not None else None
+        if section is not None and not starts_pods:
+            from etcd_dr.adapters.pods.statefulset import open_statefulset
+
+            with closing(open_statefulset(section)) as pods:
+                pods.raise_if_not_recoverable()
+            return (NodeAccess(section.statefulset, "Kubernetes API"),)
+        if target.control_plane is not None:
+            with closing(open_control_plane(target, context)) as control_plane:
+                return check_node_access(control_plane)
+        if target.talos is not None:
+            fleet = talos_nodes(target.talos, context)
+            fleet.raise_if_not_admin()
+            return check_talos_access(fleet)
+    except (ConfigError, EtcdError, KubernetesError) as error:
+        return (NodeAccess(error.subject or "nodes", "", Failure.of(error)),)
+    return ()
+
+
+def inspect_talos_nodes(
+    target: Target,
+    context: Context,
+    *,
+    nodes: Sequence[str],
+    deadline: float,
+    snapshot_facts: SnapshotFacts | None,
+    with_health: bool = True,
+) -> TalosObservation:
+    """Inspect the given Talos nodes, or all nodes if `nodes` is empty."""
+    from etcd_dr.adapters.member_probe import SocketPortProbe
+    from etcd_dr.adapters.talos.talosconfig import parse_client_identity
+    from etcd_dr.workflows.nodes.examine import examine_talos
+
+    def open_api(access: ApiAccess) -> ApiServer:
+        from etcd_dr.adapters.kubernetes.control_plane import open_api_server
+
+        return open_api_server(access)
+
+    section = target.require_talos()
+    all_nodes = talos_nodes(section, context)
+    addresses = [all_nodes.normalize_address(node) for node in nodes] or all_nodes.nodes()
+    fleet = talos_nodes(section.model_copy(update={"nodes": tuple(addresses)}), context, shares_connections=True)
+    return examine_talos(
+        fleet,
+        addresses,
+        probe=SocketPortProbe(context.clock),
+        clock=context.clock,
+        deadline=deadline,
+        open_api=open_api,
+        roles=parse_client_identity(fleet.context()).roles,
+        etcd=_make_health_check(target, context, seconds=deadline, deadline=deadline, nodes=fleet)
+        if with_health
+        else None,
+        snapshots=snapshot_facts,
+        is_complete=not nodes,
+    )
+
+
+def inspect_hosts(
+    target: Target, context: Context, *, nodes: Sequence[str], deadline: float, snapshot_facts: SnapshotFacts | None
+) -> HostsObservation:
+    """Inspect the given nodes over ssh, or all nodes if `nodes` is empty. An unknown node raises UsageError."""
+    from etcd_dr.wiring.platforms import open_nodes
+    from etcd_dr.workflows.nodes.examine import examine_hosts, select_nodes
+
+    require_statefulset(target)
+    section = target.require_control_plane()
+    control_plane = open_nodes(section, context.cancellation)
+    chosen = select_nodes(section.nodes or [NodeSection(name=node.name) for node in control_plane.nodes], nodes)
+    return examine_hosts(
+        [node for node in control_plane.nodes if not nodes or node.name in chosen],
+        platform=control_plane.platform,
+        clock=context.clock,
+        deadline=deadline,
+        etcd=_make_health_check(
+            target, context, seconds=member_timeout_seconds(target, target.health, "timeout"), deadline=deadline
+        )
+        if target.etcd is not None
+        else None,
+        snapshots=snapshot_facts,
+    )
+
+
+def inspect_unreachable_members(
+    target: Target, context: Context, *, endpoints: Collection[str], names: Collection[str | None], deadline: float
+) -> HostsObservation | TalosObservation:
+    """Inspect the nodes that host the unreachable members.
+
+    Nodes are matched to members by address or name. If no node matches, all nodes are inspected.
+    """
+    from etcd_dr.workflows.nodes.examine import select_unreachable_nodes
+
+    if target.talos is not None:
+        return inspect_talos_nodes(
+            target, context, nodes=sorted(endpoints), deadline=deadline, snapshot_facts=None, with_health=False
+        )
+    nodes = select_unreachable_nodes(target.require_control_plane().nodes, endpoints=endpoints, names=names)
+    return inspect_hosts(replace(target, etcd=None), context, nodes=nodes, deadline=deadline, snapshot_facts=None)
+
+
+def _make_health_check(
+    target: Target, context: Context, *, seconds: float, deadline: float, nodes: TalosNodes | None = None
+) -> EtcdCheckOptions:
+    from etcd_dr.workflows.nodes.examine import EtcdCheckOptions
+
+    total = _HEALTH_CHECK_SHARE * deadline
+    health = target.health.model_copy(update={"timeout": timedelta(seconds=min(seconds, total))})
+    observer = cluster_observer(replace(target, health=health), context, total_seconds=total, nodes=nodes)
+    thresholds = Thresholds().with_overrides(target.health.thresholds)
+    return EtcdCheckOptions(observer.observe, thresholds, CancellablePause(context.cancellation))
+
+
+_HEALTH_CHECK_SHARE = (
+    0.8  # The share of the `doctor` timeout that the health check may use. A late result would be discarded.
+)

@@ -1,0 +1,1 @@
+"""The checks and recovery steps for a control plane that kubeadm manages."""

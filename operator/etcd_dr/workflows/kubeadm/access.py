@@ -1,0 +1,175 @@
+"""The inputs that the kubeadm steps share: the machines in the plan, the Kubernetes API and the cluster's files."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import TypeVar
+
+from etcd_dr.domain.kubeadm.kubelet_patch import fit_overrides
+from etcd_dr.domain.kubeadm.kubelet_settings import CRICTL_CONFIG, KubeletSettings, MachineKubelet
+from etcd_dr.domain.kubeadm.serving_certificates import SIGNING_REQUESTS, find_waiting_kubelets
+from etcd_dr.domain.kubeadm.settings import SETTINGS_CONFIG_MAPS, KubeadmSettings, NodeRegistration
+from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
+from etcd_dr.domain.objects.stored import StoredObject
+from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, parse_name
+from etcd_dr.domain.snapshots.rebuild_files import RebuildFiles, find_needed_paths, select_rebuild_files
+from etcd_dr.errors import KubernetesError, NodeUnreachable, SnapshotNotFound
+from etcd_dr.ports.kubeadm import MachineFile
+from etcd_dr.ports.kubernetes import ApiServer, ClusterObjects
+from etcd_dr.workflows.companions import read_companions
+from etcd_dr.workflows.kubeadm.api_server import ApiServerInaccessible, open_api_server
+from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.node_steps import trusted_snapshots
+
+CONFIG_FILE = "kubeadm.yaml"
+KUBEADM_SECONDS = 1200.0
+"""The timeout for one kubeadm command. kubeadm has its own timeouts of up to five minutes for each wait."""
+
+ResultT = TypeVar("ResultT")
+Files = Mapping[str, MachineFile]
+
+
+def planned_setup(execution: RecoveryExecution) -> CheckMachines:
+    return next(step for step in execution.plan.steps if isinstance(step, CheckMachines))
+
+
+def checked_facts(execution: RecoveryExecution) -> StepFacts:
+    """Return the results of `CheckMachines`. If an earlier release ran that step, some are missing."""
+    return execution.facts_of(CheckMachines) or {}
+
+
+def checked_list(execution: RecoveryExecution, name: str) -> list[str]:
+    return str(checked_facts(execution).get(name) or "").splitlines()
+
+
+def registration_of(execution: RecoveryExecution, node: str) -> NodeRegistration:
+    registrations = json.loads(str(checked_facts(execution).get("registrations") or "{}"))
+    default = {"name": planned_setup(execution).machine(node).name}
+    return NodeRegistration.model_validate(registrations.get(node, default))
+
+
+def registered_machines(execution: RecoveryExecution) -> dict[str, KubeadmMachine]:
+    """Return the planned machines with the names of their Nodes, which can differ from those of their members."""
+    return {
+        machine.node: machine.model_copy(update={"name": registration_of(execution, machine.node).name})
+        for machine in planned_setup(execution).machines
+    }
+
+
+def fit_kubelet(
+    execution: RecoveryExecution, machine: KubeadmMachine, settings: KubeletSettings, *, old_hosts: Collection[str]
+) -> MachineKubelet:
+    node = execution.kubeadm_node(machine.node)
+    deadline = execution.limits.node_deadline
+    crictl_config = b"".join(file.body for file in node.read_files([CRICTL_CONFIG], deadline=deadline).values())
+    existing = node.find_existing(settings.paths(crictl_config), deadline=deadline)
+    registration, dropped_flags = settings.for_machine(
+        machine.name, machine.address, old_hosts=old_hosts, existing=existing, crictl_config=crictl_config
+    )
+    patch, dropped_fields = fit_overrides(settings.config, machine.address, existing=existing)
+    return MachineKubelet(registration, patch, [*dropped_flags, *dropped_fields])
+
+
+def read_waiting_kubelets(execution: RecoveryExecution, objects: ClusterObjects, *, since: int) -> StepFacts:
+    """Return the facts for `serving_certificate_tasks`. `since` is the restored revision."""
+    names = checked_list(execution, "serving_certificate_nodes")
+    if not names:
+        return {}
+    requests: Sequence[StoredObject] = ()
+    with suppress(KubernetesError):  # The report then names only the nodes.
+        requests = objects.list_objects(SIGNING_REQUESTS, deadline=execution.limits.call_deadline)
+    return find_waiting_kubelets(names, requests, since=since)
+
+
+def run_kubeadm(execution: RecoveryExecution, node: str, *arguments: str) -> str:
+    runner = execution.kubeadm_node(node)
+    return runner.run_kubeadm(*arguments, recovery_id=execution.recovery_id, deadline=KUBEADM_SECONDS)
+
+
+def call_api(execution: RecoveryExecution, call: Callable[[ClusterObjects], ResultT]) -> ResultT:
+    return call_server(execution, lambda server: call(server.objects))
+
+
+def call_server(execution: RecoveryExecution, call: Callable[[ApiServer], ResultT]) -> ResultT:
+    """Call the API server of the first node, and retry until the call succeeds."""
+    node = planned_setup(execution).first_node
+    try:
+        with open_api_server(node, execution, seconds=execution.limits.node_deadline) as poller:
+            return poller.poll(call)
+    except ApiServerInaccessible as reason:
+        raise NodeUnreachable(
+            f"cannot use the Kubernetes API: {reason}",
+            next_step="Allow connections from this machine to the node's API server, or resume the recovery on the node.",
+        ) from reason
+
+
+def read_live_settings(execution: RecoveryExecution) -> KubeadmSettings:
+    deadline = execution.limits.call_deadline
+    return KubeadmSettings.parse(
+        call_api(
+            execution,
+            lambda objects: {name: objects.config_map(name, deadline=deadline) for name in SETTINGS_CONFIG_MAPS},
+        )
+    )
+
+
+def read_stored_files(execution: RecoveryExecution) -> Files:
+    """Return the control-plane files of the planned snapshot. If several nodes have a path, one version is chosen."""
+    snapshot_id = planned_setup(execution).files_snapshot_id
+    snapshot = next((stored for stored in trusted_snapshots(execution) if str(stored.id) == snapshot_id), None)
+    if snapshot is None:
+        raise SnapshotNotFound("the snapshot with the control-plane files no longer exists", subject=snapshot_id)
+    if snapshot.manifest.companions is None:
+        return {}
+    decoder = execution.ports.tools.decoder
+    stored = read_companions(execution.archive(), snapshot.id, snapshot.manifest.companions, decoder=decoder)
+    selection = select_rebuild_files(stored)
+    files = {parse_name(file.name)[1]: file for file in stored} | {
+        **selection.optional,
+        **selection.identity,
+        **selection.referenced,
+        **selection.other_manifests,
+        **selection.kubeadm_manifests,
+    }
+    unselected_keys = set(selection.missing_identity)  # They would come from a node with another identity.
+    return {path: MachineFile(file.mode, file.body) for path, file in files.items() if path not in unselected_keys}
+
+
+def read_node_files(execution: RecoveryExecution, name: str) -> Files:
+    """Return a node's static pod manifests, and the keys and files that they need."""
+    manifests = execution.kubeadm_node(name).read_static_pods(deadline=execution.limits.node_deadline)
+    return with_files_of_node(execution, name, manifests)
+
+
+def with_files_of_node(execution: RecoveryExecution, name: str, files: Files) -> Files:
+    """Read the files that the manifests in `files` need from a node. The node's versions take precedence."""
+    node = execution.kubeadm_node(name)
+    requested: set[str] = set()
+    while True:
+        needed = find_needed_paths({path: file.body for path, file in files.items()})
+        paths = {*needed.identity, *needed.referenced, *(needed.optional - files.keys())} - requested
+        if not paths:
+            return files
+        requested |= paths
+        files = {**files, **node.read_files(sorted(paths), deadline=execution.limits.node_deadline)}
+
+
+def as_companions(files: Files) -> list[CompanionFile]:
+    return [CompanionFile(f"{LOCAL}{path}", file.mode, file.body) for path, file in files.items()]
+
+
+def shared_files(files: Files) -> tuple[RebuildFiles, Files]:
+    """Return the selection for a rebuild, and the files that every new machine gets.
+
+    kubeadm cannot use a certificate without its key, or a key without its certificate. It creates a new pair instead.
+    """
+    selection = select_rebuild_files(as_companions(files))
+    incomplete = {path.rpartition(".")[0] for path in selection.missing_identity}
+    identity = [path for path in selection.identity if path.rpartition(".")[0] not in incomplete]
+    paths = [*identity, *selection.referenced, *selection.other_manifests]
+    if (service := selection.etcd_service) is not None:
+        paths += (*service.unit_files, *service.authority_files)
+    return selection, {path: files[path] for path in paths}

@@ -1,0 +1,1 @@
+"""The observation and the recovery steps for etcd in a StatefulSet."""

@@ -1,0 +1,1 @@
+"""The inspection, checks and recovery steps that use the Talos machine API."""
