@@ -1,0 +1,15 @@
+"""The StatefulSet's details in a `NodeReport`."""
+
+from __future__ import annotations
+
+from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.pods.owners import OwningController
+from etcd_dr.domain.pods.statefulset import StatefulSetReport
+
+
+def statefulset_report(node: NodeReport | None) -> StatefulSetReport | None:
+    return node.pods if node is not None else None
+
+
+def owning_controllers(node: NodeReport | None) -> tuple[OwningController, ...]:
+    return node.owners if node is not None else ()
