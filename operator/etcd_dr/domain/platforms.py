@@ -16,19 +16,21 @@ from typing import TypeVar
 _InterfaceT = TypeVar("_InterfaceT")
 
 PLATFORM_PACKAGES: Mapping[str, str] = {
-    "k3s": "etcd_dr.domain.k3s",
-    "local": "etcd_dr.domain.local",
-    "pods": "etcd_dr.domain.pods",
-    "rke2": "etcd_dr.domain.rke2",
-    "static-pod": "etcd_dr.domain.kubeadm",
-    "systemd": "etcd_dr.domain.systemd",
-    "talos": "etcd_dr.domain.talos",
+    "k3s": "k3s",
+    "local": "local",
+    "pods": "pods",
+    "rke2": "rke2",
+    "static-pod": "kubeadm",
+    "systemd": "systemd",
+    "talos": "talos",
 }
 
 
-def load_implementation(platform: str, module: str, interface: type[_InterfaceT]) -> _InterfaceT:
+def load_implementation(
+    platform: str, module: str, interface: type[_InterfaceT], *, layer: str = "domain"
+) -> _InterfaceT:
     """Return the platform's implementation, or the default if the platform is unknown or has no such module."""
-    implementation = _import_implementation(platform, module)
+    implementation = _import_implementation(layer, platform, module)
     if implementation is None:
         return interface()
     if not isinstance(implementation, interface):
@@ -37,9 +39,11 @@ def load_implementation(platform: str, module: str, interface: type[_InterfaceT]
 
 
 @cache
-def _import_implementation(platform: str, module: str) -> object | None:
-    package = PLATFORM_PACKAGES.get(platform)
-    if package is None or find_spec(f"{package}.{module}") is None:
+def _import_implementation(layer: str, platform: str, module: str) -> object | None:
+    if platform not in PLATFORM_PACKAGES:
+        return None
+    package = f"etcd_dr.{layer}.{PLATFORM_PACKAGES[platform]}"
+    if find_spec(package) is None or find_spec(f"{package}.{module}") is None:
         return None
     implementation: object = import_module(f"{package}.{module}").IMPLEMENTATION
     return implementation

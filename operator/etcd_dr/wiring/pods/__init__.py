@@ -1,0 +1,1 @@
+"""Builds the adapters and workflows for etcd in a StatefulSet."""

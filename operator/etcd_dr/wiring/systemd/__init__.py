@@ -1,0 +1,1 @@
+"""Builds the adapters and workflows for etcd as a systemd unit."""
