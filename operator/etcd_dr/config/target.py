@@ -216,6 +216,36 @@ class Target:
             return self.server.distribution.program
         return self.control_plane.platform if self.control_plane is not None else ""
 
+    @property
+    def access_platform(self) -> str:
+        """The platform through which members and nodes are inspected, or an empty string without node access."""
+        if self.talos is not None:
+            return "talos"
+        return self.control_plane.platform if self.control_plane is not None else ""
+
+    @property
+    def control_platform(self) -> str:
+        """The platform through which a recovery controls the nodes, or an empty string without node access.
+
+        It differs from `access_platform` only if both `control_plane` and `talos` are configured.
+        """
+        return self.control_plane.platform if self.control_plane is not None else self.access_platform
+
+    @property
+    def hint_platform(self) -> str:
+        """The platform for advice, which `etcd.kubeadm` implies even without node access, as in the Helm chart."""
+        is_kubeadm = self.etcd is not None and self.etcd.kubeadm
+        return self.runs_on or ("static-pod" if is_kubeadm else "")
+
+    @property
+    def has_node_access(self) -> bool:
+        return bool(self.access_platform)
+
+    @property
+    def request_timeout(self) -> timedelta:
+        """The timeout for a short request to a member. Raises ConfigError if no members are configured."""
+        return (self.talos or self.require_etcd()).request_timeout
+
     def require_own_snapshots(self) -> None:
         """Raise UsageError if the cluster is configured only for monitoring external backups."""
         if self.external_backups is not None:

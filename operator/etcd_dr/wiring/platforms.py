@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from importlib import import_module
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from etcd_dr.config.connections import ControlPlaneSection
+from etcd_dr.domain.platforms import load_implementation
 from etcd_dr.ports.context import Cancellation
 
 if TYPE_CHECKING:  # these modules load the yaml and kubernetes libraries
     from etcd_dr.adapters.nodes.node import NodeGroup
     from etcd_dr.adapters.pods.control_plane import StatefulSetControlPlane
+
+_InterfaceT = TypeVar("_InterfaceT")
 
 _NODE_MODULES = {
     "local": "etcd_dr.adapters.nodes.local",
@@ -18,6 +21,11 @@ _NODE_MODULES = {
     "static-pod": "etcd_dr.adapters.kubeadm.static_pod",
     "systemd": "etcd_dr.adapters.systemd.service",
 }
+
+
+def load_wiring(platform: str, module: str, interface: type[_InterfaceT]) -> _InterfaceT:
+    """Return the implementation in `wiring/<platform>/<module>.py`, or the default if there is none."""
+    return load_implementation(platform, module, interface, layer="wiring")
 
 
 def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> NodeGroup | StatefulSetControlPlane:
