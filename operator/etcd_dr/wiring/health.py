@@ -28,8 +28,8 @@ from etcd_dr.wiring.members import (
     open_control_plane,
     platform_for_hints,
     require_statefulset,
-    talos_nodes,
 )
+from etcd_dr.wiring.talos.members import talos_nodes
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.talos.members import TalosNodes

@@ -12,7 +12,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from etcd_dr.config.connections import EtcdSection, TalosSection
+from etcd_dr.config.connections import EtcdSection
 from etcd_dr.config.fields import Section
 from etcd_dr.config.target import Target
 from etcd_dr.domain.cluster import Member
@@ -26,6 +26,7 @@ from etcd_dr.errors import (
 from etcd_dr.ports.context import Clock, Context
 from etcd_dr.ports.etcd import EtcdConnector, MemberProbe
 from etcd_dr.ports.files import ScratchSpace
+from etcd_dr.wiring.talos.members import talos_nodes
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
@@ -43,12 +44,6 @@ def connect_etcd(section: EtcdSection, context: Context) -> GrpcEtcdConnector:
     from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 
     return GrpcEtcdConnector(section, clock=context.clock)
-
-
-def talos_nodes(section: TalosSection, context: Context, *, shares_connections: bool = False) -> TalosNodes:
-    from etcd_dr.adapters.talos.members import TalosNodes
-
-    return TalosNodes(section, clock=context.clock, share_connections=shares_connections)
 
 
 def connect_members(

@@ -23,14 +23,9 @@ from etcd_dr.ports.control_plane import ControlPlane, InspectableControlPlane
 from etcd_dr.ports.encryption_at_rest import EncryptionKey
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.wiring.health import node_access
-from etcd_dr.wiring.members import (
-    cluster_observer,
-    connect_members,
-    open_control_plane,
-    require_statefulset,
-    talos_nodes,
-)
+from etcd_dr.wiring.members import cluster_observer, connect_members, open_control_plane, require_statefulset
 from etcd_dr.wiring.snapshot_files import current_machine_configs
+from etcd_dr.wiring.talos.members import talos_nodes
 from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_member_host, snapshot_limits
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.readiness.settings import readiness_settings, schedule_interval

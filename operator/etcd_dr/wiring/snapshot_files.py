@@ -15,7 +15,8 @@ from etcd_dr.errors import (
     NodeError,
 )
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring.members import open_control_plane, talos_nodes
+from etcd_dr.wiring.members import open_control_plane
+from etcd_dr.wiring.talos.members import talos_nodes
 
 if TYPE_CHECKING:
     from etcd_dr.domain.snapshots.companions import CompanionFile

@@ -32,8 +32,8 @@ from etcd_dr.wiring.members import (
     make_scratch,
     member_timeout_seconds,
     open_control_plane,
-    talos_nodes,
 )
+from etcd_dr.wiring.talos.members import talos_nodes
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.dependencies import ensure_configured
 

@@ -24,7 +24,7 @@ from etcd_dr.domain.text import format_timestamp
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, EtcdError, ManifestInvalid, NothingPossible, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring.members import talos_nodes
+from etcd_dr.wiring.talos.members import talos_nodes
 from etcd_dr.wiring.toolset import make_decoder
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.markers import read_combined_marker

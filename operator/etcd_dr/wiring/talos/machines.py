@@ -19,8 +19,8 @@ from etcd_dr.domain.talos.node_state import API_PORT, node_at
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.errors import ConfigError, StoreError, UsageError
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring.members import talos_nodes
 from etcd_dr.wiring.talos.credentials import StoredTalosCluster, read_configs, replace_credentials, user_config_files
+from etcd_dr.wiring.talos.members import talos_nodes
 from etcd_dr.workflows.archive import Archive
 
 if TYPE_CHECKING:
