@@ -1,0 +1,25 @@
+"""Builds the dependencies of the workflows that use the Talos API."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import Self
+
+from etcd_dr.ports.talos import TalosFleet
+from etcd_dr.wiring.members import talos_nodes
+from etcd_dr.wiring.toolset import ConfiguredToolset
+
+
+class TalosToolset(ConfiguredToolset):
+    """Adds the Talos nodes to the dependencies of the snapshot workflows."""
+
+    @classmethod
+    def extend(cls, toolset: ConfiguredToolset) -> Self:
+        """Return a toolset that shares the dependencies that `toolset` has already built."""
+        extended = cls.__new__(cls)
+        vars(extended).update(vars(toolset))
+        return extended
+
+    @cached_property
+    def fleet(self) -> TalosFleet:
+        return talos_nodes(self._target.require_talos(), self.context)
