@@ -187,6 +187,10 @@ class MemberAssessment:
         return f"node {self.node} is not in the member list"
 
     @property
+    def report(self) -> NodeReport | None:
+        return self.node_state.value
+
+    @property
     def launch(self) -> LaunchConfig | None:
         return self.node_state.value.etcd if self.node_state.value else None
 
@@ -582,6 +586,10 @@ class NodeInspection:
     @property
     def is_new_machine(self) -> bool:
         return self.is_new or (self.node_state.value is not None and self.node_state.value.is_blank)
+
+    @property
+    def report(self) -> NodeReport | None:
+        return self.node_state.value
 
     @property
     def launch(self) -> LaunchConfig | None:
