@@ -35,8 +35,9 @@ from etcd_dr.domain.stored_membership import RaftMembers, StoredMembers
 from etcd_dr.ports.context import Pause
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 from etcd_dr.workflows.journal.store import StoreJournal
+from etcd_dr.workflows.recovery.assess import AssessmentResult, AssessPorts, CompareMembers, assess_cluster
 from etcd_dr.workflows.recovery.past_recoveries import JournalSource
-from etcd_dr.workflows.recovery.plan import AssessmentResult, AssessPorts, CompareMembers, PlanAuthor, assess_cluster
+from etcd_dr.workflows.recovery.plan import PlanAuthor
 from fakes.catalog import State, snapshot
 from fakes.control_plane import NODE_TYPES, FakeControlPlane, FakeData, FakeNode
 from fakes.etcd import FakeCluster, FakeMember, named_member

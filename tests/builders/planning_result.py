@@ -17,7 +17,8 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.report import unrecovered_members
 from etcd_dr.domain.recovery.steps import PlanStep
 from etcd_dr.errors import NothingPossible, UsageError
-from etcd_dr.workflows.recovery.plan import AssessmentResult, PlanAuthor, plan_recovery, propose_recovery
+from etcd_dr.workflows.recovery.assess import AssessmentResult
+from etcd_dr.workflows.recovery.plan import PlanAuthor, plan_recovery, propose_recovery
 
 StepT = TypeVar("StepT", bound=PlanStep)
 Phase = list[tuple[str, str]]

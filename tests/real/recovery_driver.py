@@ -40,16 +40,9 @@ from etcd_dr.ports.etcd import EtcdMember
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 from etcd_dr.workflows.journal.store import OnEntry, StoreJournal
+from etcd_dr.workflows.recovery.assess import AssessmentResult, AssessPorts, assess_cluster
 from etcd_dr.workflows.recovery.execution import RecoveryPorts
-from etcd_dr.workflows.recovery.plan import (
-    AssessmentResult,
-    AssessPorts,
-    PlanAuthor,
-    assess_cluster,
-    current_plan_facts,
-    plan_recovery,
-    propose_recovery,
-)
+from etcd_dr.workflows.recovery.plan import PlanAuthor, current_plan_facts, plan_recovery, propose_recovery
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
 from fakes.etcd_section import etcd_section
 from real.elections import retry_during_election

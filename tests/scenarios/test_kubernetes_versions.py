@@ -41,8 +41,9 @@ from etcd_dr.errors import NodeFault, NothingPossible, StepFailed
 from etcd_dr.hints import hint_commands
 from etcd_dr.ports.control_plane import POD_NOT_STARTED
 from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.workflows.recovery.assess import AssessmentResult
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
-from etcd_dr.workflows.recovery.plan import AssessmentResult, PlanAuthor, plan_recovery, propose_recovery, read_log
+from etcd_dr.workflows.recovery.plan import PlanAuthor, plan_recovery, propose_recovery, read_log
 from etcd_dr.workflows.recovery.version_survey import compare_versions
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot

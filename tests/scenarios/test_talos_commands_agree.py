@@ -10,8 +10,8 @@ from etcd_dr.domain.health.control_plane import TalosObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.members.quorum import QuorumVerdict
-from etcd_dr.domain.nodes.disk_space import find_disk_shortages
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
+from etcd_dr.domain.talos.disk_space import find_disk_shortages
 from etcd_dr.domain.talos.node_state import (
     ETCD_SPEC,
     RECOVERABLE_STATES,
@@ -23,7 +23,7 @@ from etcd_dr.domain.talos.node_state import (
 )
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.workflows.nodes.examine import EtcdCheckOptions, examine_talos
-from etcd_dr.workflows.recovery.plan import AssessPorts, assess_cluster
+from etcd_dr.workflows.recovery.assess import AssessPorts, assess_cluster
 from etcd_dr.workflows.talos.node_steps import ReadOnlyTalosControlPlane
 from fakes.context import fake_context
 from fakes.health_report import health_report

@@ -19,13 +19,13 @@ from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.pods.owners import OwnerState, OwningController
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
-    CurrentClusterState,
     MemberAssessment,
     MemberVerdict,
     QuorumStatus,
     UserDeclaration,
 )
 from etcd_dr.domain.recovery.candidate import Candidate, LogRestorePoint, NodeEffect, RecoveryMethod
+from etcd_dr.domain.recovery.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.discarded_writes import DiscardedWrites
 from etcd_dr.domain.recovery.histories import DataHistory, list_histories
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock, RecoveryState

@@ -35,8 +35,8 @@ if TYPE_CHECKING:
     from etcd_dr.workflows.journal.replicated import ReplicatedJournal
     from etcd_dr.workflows.journal.store import StoreJournal
     from etcd_dr.workflows.readiness.kit import KitPorts
+    from etcd_dr.workflows.recovery.assess import AssessPorts
     from etcd_dr.workflows.recovery.past_recoveries import JournalSource
-    from etcd_dr.workflows.recovery.plan import AssessPorts
 
 
 def kit_ports(target: Target, archive: Archive, environ: Mapping[str, str]) -> KitPorts:
@@ -119,7 +119,7 @@ def assess_ports(
     target: Target, archive: Archive | None, context: Context, *, control_plane: ControlPlane | None
 ) -> AssessPorts:
     from etcd_dr.wiring.talos.machines import given_names, stored_configs
-    from etcd_dr.workflows.recovery.plan import AssessPorts
+    from etcd_dr.workflows.recovery.assess import AssessPorts
     from etcd_dr.workflows.talos.node_steps import ReadOnlyTalosControlPlane
 
     require_statefulset(target)

@@ -35,9 +35,9 @@ from etcd_dr.wiring.talos.machines import with_recovered_nodes
 from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_encoder, make_scan_request
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.external_backups.scan import BackupScanRequest, ExternalBackupDependencies
+from etcd_dr.workflows.recovery.assess import AssessPorts
 from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
-from etcd_dr.workflows.recovery.plan import AssessPorts
 from etcd_dr.workflows.recovery.session import (
     RecoverySession,
 )

@@ -35,8 +35,9 @@ from etcd_dr.domain.recovery.method_choice import RecoveryChoice
 from etcd_dr.domain.recovery.phases import ACTIVITIES
 from etcd_dr.domain.recovery.report import report_markdown
 from etcd_dr.errors import Cancelled, NodeDenied, NothingPossible, StoreUnreachable
+from etcd_dr.workflows.recovery.assess import AssessmentResult
 from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
-from etcd_dr.workflows.recovery.plan import AssessmentResult, PlanAuthor
+from etcd_dr.workflows.recovery.plan import PlanAuthor
 from fakes.clock import START_TIME
 from fakes.control_plane import NODE_TYPES
 from scenarios.planning.volume_api import FakeVolumeApi

@@ -9,7 +9,6 @@ import pytest
 
 from builders.planning import DATA_DIRECTORY
 from etcd_dr.domain.members.observation import Observation, ProbeResult
-from etcd_dr.domain.nodes.disk_space import required_free_bytes
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberVerdict, NodeInspection, QuorumStatus
@@ -18,6 +17,7 @@ from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation, build_new_cluster_candidates
 from etcd_dr.domain.recovery.planner import build_plan, propose_candidates
 from etcd_dr.domain.snapshots.selection import AtTime
+from etcd_dr.domain.talos.disk_space import required_free_bytes
 from etcd_dr.domain.talos.node_state import MountUsage
 from etcd_dr.domain.talos.steps import TalosVerifyCluster
 from etcd_dr.errors import NothingPossible

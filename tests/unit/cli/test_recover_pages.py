@@ -31,8 +31,9 @@ from etcd_dr.cli.recovery.result_pages import (
     status_page,
 )
 from etcd_dr.documents.recovery import AssessmentDocument, RecoveryStatusDocument
-from etcd_dr.domain.recovery.assessment import CurrentClusterState, QuorumStatus, RevisionRegression
+from etcd_dr.domain.recovery.assessment import QuorumStatus, RevisionRegression
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
+from etcd_dr.domain.recovery.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss, describe_loss
 from etcd_dr.domain.recovery.status import RecoveryStatus

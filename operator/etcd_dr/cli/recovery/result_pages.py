@@ -28,8 +28,8 @@ from etcd_dr.cli.recovery.pages import (
     warning_blocks,
 )
 from etcd_dr.domain.clock_skew import format_time_ago
-from etcd_dr.domain.recovery.assessment import CurrentClusterState
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from etcd_dr.domain.recovery.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.journal import RecoveryState, StepFacts
 from etcd_dr.domain.recovery.losses import describe_loss
 from etcd_dr.domain.recovery.report import RecoveryReport, format_actual_loss, urgent_tasks

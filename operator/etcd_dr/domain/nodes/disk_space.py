@@ -2,56 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
-from etcd_dr.domain.talos.node_state import DATA_DIRECTORY, TalosReport
-
 WAL_BYTES = 64 << 20
 """The size of a WAL file, which etcd preallocates (server/storage/wal, SegmentSizeBytes)."""
 _OVERHEAD_FACTOR = 1.05
 """A size multiplier that accounts for the Raft snapshot file, directories and file system overhead."""
-_IMAGE_BYTES = 2 << 30
-"""The space for the container images that a wiped Talos node pulls onto /var during a restore.
-
-This covers the etcd, kubelet, control-plane and network images, both compressed and unpacked.
-"""
 
 
 def restored_size_bytes(source_bytes: int) -> int:
     return int((source_bytes + WAL_BYTES) * _OVERHEAD_FACTOR)
-
-
-@dataclass(frozen=True, slots=True)
-class DiskShortage:
-    """A file system with insufficient space for a restore. `free_bytes` is the projected free space."""
-
-    mounted_on: str
-    free_bytes: int
-    needed_bytes: int
-
-
-def required_free_bytes(source_bytes: int) -> int:
-    """Return the free space needed for both the uploaded snapshot and the restored data directory."""
-    return int(source_bytes * _OVERHEAD_FACTOR) + restored_size_bytes(source_bytes)
-
-
-def find_disk_shortages(talos: TalosReport, *, source_bytes: int, is_wiped: bool) -> list[DiskShortage]:
-    """Return the file systems of a Talos node that have too little space for a restore.
-
-    The snapshot is uploaded to /var/lib/etcd.snapshot. The restored data is also on /var, unless /var/lib/etcd is a
-    separate partition. If `is_wiped` is true, the space that the planned wipe frees counts as available. File systems
-    of unknown size are assumed to be large enough.
-    """
-    upload = int(source_bytes * _OVERHEAD_FACTOR)
-    restored = restored_size_bytes(source_bytes)
-    requirements = [(talos.mount("/var"), upload + restored, _IMAGE_BYTES)]
-    if talos.has_etcd_volume:
-        requirements = [(talos.mount("/var"), upload, _IMAGE_BYTES), (talos.mount(DATA_DIRECTORY), restored, 0)]
-    result = []
-    for mount, needed, image_bytes in requirements:
-        if mount is not None:
-            # A wipe never reduces the free space, even if the partition is smaller than the image estimate.
-            free = max(mount.available_bytes, mount.size_bytes - image_bytes if is_wiped else 0)
-            if free < needed:
-                result.append(DiskShortage(mount.mounted_on, free, needed))
-    return result

@@ -12,13 +12,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
 
 from etcd_dr.domain.changes.change_log import ChangeLog
-from etcd_dr.domain.cluster import Member, format_etcd_id, quorum_size
+from etcd_dr.domain.cluster import Member, format_etcd_id
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.health.log_causes import Cause
@@ -38,10 +38,9 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
 from etcd_dr.domain.talos.maintenance import MaintenanceMachine
 from etcd_dr.domain.talos.node_state import TalosReport
-from etcd_dr.domain.text import format_count
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.errors import AccessDenied, TlsRefused
-from etcd_dr.hints import ShellCommand, combine_problems, hint, problem_advice, problem_summary
+from etcd_dr.hints import ShellCommand, hint
 
 
 class UserDeclaration(StrEnum):
@@ -695,130 +694,3 @@ def _filter_foreign_removals(
     entries: Iterable[MisrecordedMember], *, is_same_cluster: bool
 ) -> Iterator[MisrecordedMember]:
     return (entry for entry in entries if is_same_cluster or entry.actual_role is not ActualRole.REMOVED)
-
-
-@dataclass(frozen=True, slots=True)
-class QuorumAssessment:
-    quorum: QuorumStatus
-    reason: str
-    diagnostic_steps: tuple[str, ...] = ()
-
-
-def assess_quorum(
-    members: Sequence[MemberAssessment], *, has_quorum: bool, quorum_reason: str, access_problem: str = ""
-) -> QuorumAssessment:
-    """Derive the quorum status from the verdicts of the voting members."""
-    voters = [member for member in members if member.is_voter]
-    if has_quorum:
-        return QuorumAssessment(QuorumStatus.HELD, quorum_reason)
-    if not voters:
-        return QuorumAssessment(
-            QuorumStatus.CANNOT_TELL,
-            "the voting members are unknown",
-            (
-                hint(
-                    "Add the nodes or the endpoints to the configuration, or provide access to the store. Then list "
-                    "the members:",
-                    ShellCommand("etcd-dr members"),
-                ),
-            ),
-        )
-    needed = quorum_size(len(voters))
-    intact = [m for m in voters if m.verdict.may_vote_again]
-    lost = [m for m in voters if m.verdict.is_permanently_lost]
-    unknown = [m for m in voters if m not in intact and m not in lost]
-    sentences = (
-        f"quorum requires {needed} of {format_count(len(voters), 'voting member')}",
-        _describe_members(intact, "still has its data", "still have their data"),
-        _describe_members(lost, "is lost", "are lost"),
-        _describe_members(unknown, "is in an unknown state", "are in an unknown state"),
-    )
-    summary = ". ".join(filter(None, sentences))
-    if len(intact) >= needed and len(voters) > 1 and all(m.cause is Cause.ADDRESS_CHANGED for m in intact):
-        return QuorumAssessment(
-            QuorumStatus.LOST_FOR_GOOD,
-            f"{summary}. The members cannot reach each other because all of their addresses have changed. If you "
-            "restore the old addresses, the cluster regains quorum without data loss",
-        )
-    if len(intact) >= needed:
-        return _unknown_quorum(access_problem) if access_problem else QuorumAssessment(QuorumStatus.MAY_RETURN, summary)
-    if len(voters) - len(lost) < needed:
-        return QuorumAssessment(QuorumStatus.LOST_FOR_GOOD, summary)
-    return QuorumAssessment(QuorumStatus.CANNOT_TELL, summary, tuple(_diagnostic_hint(m) for m in unknown))
-
-
-def _unknown_quorum(access_problem: str) -> QuorumAssessment:
-    return QuorumAssessment(
-        QuorumStatus.CANNOT_TELL,
-        f"cannot check from this machine whether the cluster has quorum: {problem_summary(access_problem)}",
-        (
-            hint(
-                problem_advice(access_problem),
-                "Fix this problem, then run the command again.",
-            ),
-        ),
-    )
-
-
-def _describe_members(members: Sequence[MemberAssessment], singular: str, plural: str) -> str:
-    if not members:
-        return ""
-    names = ", ".join(member.name for member in members)
-    return f"Member {names} {singular}" if len(members) == 1 else f"Members {names} {plural}"
-
-
-def _diagnostic_hint(member: MemberAssessment) -> str:
-    name = member.name
-    state = member.node_state.value
-    lost = f"If the member is permanently lost, specify --assume-lost {name}."
-    intact = f"If its data is intact, specify --assume-intact {name}."
-    if state is not None:
-        return hint(
-            f"{name}: Fix the problem on the member's node: {state.problem or 'no etcd manifest or unit was found'}.",
-            "Diagnose the node before you try again:",
-            ShellCommand("etcd-dr doctor"),
-            lost,
-        )
-    if not member.node:
-        return hint(f"{name}: Add the member's node to the configuration so that it can be inspected.", lost, intact)
-    return hint(
-        f"{name}: Make the member's node reachable so that it can be inspected. To diagnose the connection, run:",
-        ShellCommand("etcd-dr doctor"),
-        lost,
-        intact,
-    )
-
-
-@dataclass(frozen=True, slots=True)
-class CurrentClusterState:
-    """The current state of a cluster, shown alongside the result of a past recovery.
-
-    `next_step` is the command to run next, or empty if no action is needed. A cluster with missing data is unhealthy
-    even if it has quorum, because it may have been re-bootstrapped on empty disks.
-    """
-
-    observed_at: datetime
-    quorum: QuorumStatus
-    reason: str
-    next_step: str = ""
-    data_warning: str = ""
-
-    @property
-    def is_healthy(self) -> bool:
-        return not self.next_step
-
-    @property
-    def is_down(self) -> bool:
-        return not self.is_healthy and self.quorum is not QuorumStatus.CANNOT_TELL
-
-    @classmethod
-    def of(cls, assessment: Assessment) -> CurrentClusterState:
-        observed_at = assessment.assessed_at
-        quorum = assessment.quorum
-        reason = assessment.reason
-        problem = assessment.regression.finding if assessment.regression else problem_summary(assessment.data_conflict)
-        if quorum is QuorumStatus.HELD and not problem:
-            return cls(observed_at, quorum, reason, data_warning=assessment.data_warning)
-        if quorum is QuorumStatus.CANNOT_TELL:
-            return cls(observed_at, quorum, reason, "etcd-dr doctor")
-        return cls(observed_at, quorum, combine_problems([problem, reason]), "etcd-dr restore", assessment.data_warning)

@@ -24,7 +24,6 @@ from etcd_dr.domain.recovery.assessment import (
     NodeInspection,
     QuorumStatus,
     UserDeclaration,
-    assess_quorum,
 )
 from etcd_dr.domain.recovery.divergence import Divergence, detect_divergence
 from etcd_dr.domain.recovery.kubernetes_layout import find_kubernetes_layout
@@ -35,6 +34,7 @@ from etcd_dr.domain.recovery.member_verdicts import (
     apply_recorded_fault,
     evaluate_member,
 )
+from etcd_dr.domain.recovery.quorum_status import assess_quorum
 from etcd_dr.domain.recovery.regressions import (
     describe_hidden_data,
     find_history_conflict,

@@ -21,13 +21,7 @@ from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.nodes.disk_space import (
-    WAL_BYTES,
-    DiskShortage,
-    find_disk_shortages,
-    required_free_bytes,
-    restored_size_bytes,
-)
+from etcd_dr.domain.nodes.disk_space import WAL_BYTES, restored_size_bytes
 from etcd_dr.domain.recovery import source_choice
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
@@ -76,6 +70,7 @@ from etcd_dr.domain.recovery.start_and_repair import (
 from etcd_dr.domain.recovery.step_list import StepList
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.talos import new_machines as talos_machines
+from etcd_dr.domain.talos.disk_space import DiskShortage, find_disk_shortages, required_free_bytes
 from etcd_dr.domain.talos.node_state import DATA_DIRECTORY, EPHEMERAL, TalosReport
 from etcd_dr.domain.talos.steps import (
     TalosApplyConfig,

@@ -18,7 +18,7 @@ from etcd_dr.config.target import Target
 from etcd_dr.domain.kubeadm.node_fixes import with_node_fixes
 from etcd_dr.domain.kubeadm.steps import DeleteNodes
 from etcd_dr.domain.nodes.environment import GONE_NODES, EnvironmentDifference, manual_comparison_hints
-from etcd_dr.domain.recovery.assessment import Assessment, CurrentClusterState, QuorumStatus, UserDeclaration
+from etcd_dr.domain.recovery.assessment import Assessment, QuorumStatus, UserDeclaration
 from etcd_dr.domain.recovery.candidate import (
     DECRYPTABLE_SNAPSHOT,
     DEFAULT_OPTIONS,
@@ -28,6 +28,7 @@ from etcd_dr.domain.recovery.candidate import (
     PlanOptions,
     RecoveryMethod,
 )
+from etcd_dr.domain.recovery.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.recovery.kubernetes_layout import separate_writers
 from etcd_dr.domain.recovery.method_choice import NO_CHOICE, RecoveryChoice, recommended_candidate, restore_candidate
@@ -78,13 +79,11 @@ from etcd_dr.workflows.nodes.selection import SelectedNodes
 from etcd_dr.workflows.readiness.kit import try_key
 from etcd_dr.workflows.readiness.ownership import OwnershipDependencies
 from etcd_dr.workflows.readiness.store_checks import raise_if_unreadable
+from etcd_dr.workflows.recovery.assess import AssessmentResult, AssessPorts, assess_cluster
 from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
 from etcd_dr.workflows.recovery.plan import (
-    AssessmentResult,
-    AssessPorts,
     PlanAuthor,
-    assess_cluster,
     current_plan_facts,
     plan_recovery,
     propose_recovery,

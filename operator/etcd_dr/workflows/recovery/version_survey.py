@@ -37,8 +37,8 @@ from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, EtcdError, Nothi
 from etcd_dr.ports.control_plane import KubeletNode
 from etcd_dr.workflows.companions import file_exists, try_read_companions
 from etcd_dr.workflows.journal.store import JournalRecorder
+from etcd_dr.workflows.recovery.assess import AssessmentResult
 from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPorts
-from etcd_dr.workflows.recovery.plan import AssessmentResult
 from etcd_dr.workflows.recovery.source_data import fetch_from_store, source_file
 from etcd_dr.workflows.talos.config_check import read_configs
 

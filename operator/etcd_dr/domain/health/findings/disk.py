@@ -22,10 +22,10 @@ from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.health.report import quota_bytes
 from etcd_dr.domain.members.cluster_view import active_alarms
 from etcd_dr.domain.members.observation import EndpointObservation, Histogram, MemberMetrics
-from etcd_dr.domain.nodes.disk_space import find_disk_shortages
 from etcd_dr.domain.nodes.etcd import COPY_DELETED_DATABASE, DataState
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.talos.advice import talosctl
+from etcd_dr.domain.talos.disk_space import find_disk_shortages
 from etcd_dr.domain.talos.node_state import DATA_DIRECTORY, TalosReport
 from etcd_dr.hints import ShellCommand, hint
 

@@ -1,0 +1,104 @@
+"""TODO."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from etcd_dr.domain.cluster import quorum_size
+from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.recovery.assessment import MemberAssessment, QuorumStatus
+from etcd_dr.domain.text import format_count
+from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
+
+
+@dataclass(frozen=True, slots=True)
+class QuorumAssessment:
+    quorum: QuorumStatus
+    reason: str
+    diagnostic_steps: tuple[str, ...] = ()
+
+
+def assess_quorum(
+    members: Sequence[MemberAssessment], *, has_quorum: bool, quorum_reason: str, access_problem: str = ""
+) -> QuorumAssessment:
+    """Derive the quorum status from the verdicts of the voting members."""
+    voters = [member for member in members if member.is_voter]
+    if has_quorum:
+        return QuorumAssessment(QuorumStatus.HELD, quorum_reason)
+    if not voters:
+        return QuorumAssessment(
+            QuorumStatus.CANNOT_TELL,
+            "the voting members are unknown",
+            (
+                hint(
+                    "Add the nodes or the endpoints to the configuration, or provide access to the store. Then list "
+                    "the members:",
+                    ShellCommand("etcd-dr members"),
+                ),
+            ),
+        )
+    needed = quorum_size(len(voters))
+    intact = [m for m in voters if m.verdict.may_vote_again]
+    lost = [m for m in voters if m.verdict.is_permanently_lost]
+    unknown = [m for m in voters if m not in intact and m not in lost]
+    sentences = (
+        f"quorum requires {needed} of {format_count(len(voters), 'voting member')}",
+        _describe_members(intact, "still has its data", "still have their data"),
+        _describe_members(lost, "is lost", "are lost"),
+        _describe_members(unknown, "is in an unknown state", "are in an unknown state"),
+    )
+    summary = ". ".join(filter(None, sentences))
+    if len(intact) >= needed and len(voters) > 1 and all(m.cause is Cause.ADDRESS_CHANGED for m in intact):
+        return QuorumAssessment(
+            QuorumStatus.LOST_FOR_GOOD,
+            f"{summary}. The members cannot reach each other because all of their addresses have changed. If you "
+            "restore the old addresses, the cluster regains quorum without data loss",
+        )
+    if len(intact) >= needed:
+        return _unknown_quorum(access_problem) if access_problem else QuorumAssessment(QuorumStatus.MAY_RETURN, summary)
+    if len(voters) - len(lost) < needed:
+        return QuorumAssessment(QuorumStatus.LOST_FOR_GOOD, summary)
+    return QuorumAssessment(QuorumStatus.CANNOT_TELL, summary, tuple(_diagnostic_hint(m) for m in unknown))
+
+
+def _unknown_quorum(access_problem: str) -> QuorumAssessment:
+    return QuorumAssessment(
+        QuorumStatus.CANNOT_TELL,
+        f"cannot check from this machine whether the cluster has quorum: {problem_summary(access_problem)}",
+        (
+            hint(
+                problem_advice(access_problem),
+                "Fix this problem, then run the command again.",
+            ),
+        ),
+    )
+
+
+def _describe_members(members: Sequence[MemberAssessment], singular: str, plural: str) -> str:
+    if not members:
+        return ""
+    names = ", ".join(member.name for member in members)
+    return f"Member {names} {singular}" if len(members) == 1 else f"Members {names} {plural}"
+
+
+def _diagnostic_hint(member: MemberAssessment) -> str:
+    name = member.name
+    state = member.node_state.value
+    lost = f"If the member is permanently lost, specify --assume-lost {name}."
+    intact = f"If its data is intact, specify --assume-intact {name}."
+    if state is not None:
+        return hint(
+            f"{name}: Fix the problem on the member's node: {state.problem or 'no etcd manifest or unit was found'}.",
+            "Diagnose the node before you try again:",
+            ShellCommand("etcd-dr doctor"),
+            lost,
+        )
+    if not member.node:
+        return hint(f"{name}: Add the member's node to the configuration so that it can be inspected.", lost, intact)
+    return hint(
+        f"{name}: Make the member's node reachable so that it can be inspected. To diagnose the connection, run:",
+        ShellCommand("etcd-dr doctor"),
+        lost,
+        intact,
+    )
