@@ -17,7 +17,8 @@ from etcd_dr.domain.kubeadm.steps import MoveDuplicateManifests, RenewCertificat
 from etcd_dr.domain.nodes.environment import ENCRYPTION_KEYS_MISSING, EnvironmentDifference
 from etcd_dr.domain.nodes.report import NodeReport, PodManifest, UnitState
 from etcd_dr.domain.recovery import node_checks, steps
-from etcd_dr.domain.recovery.needs import CHECKED_FINDINGS, needs_by_node
+from etcd_dr.domain.recovery.check_rules import needs_by_node
+from etcd_dr.domain.recovery.needs import CHECKED_FINDINGS
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.errors import UsageError

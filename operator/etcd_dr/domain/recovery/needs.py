@@ -7,8 +7,8 @@ not declared. The disk space depends on the data, so the `Preflight` step of eac
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Mapping
+from dataclasses import dataclass
 
 from etcd_dr.domain.kubeadm.steps import (
     AwaitApiServer,
@@ -150,25 +150,8 @@ STEP_NEEDS: Mapping[type[steps.PlanStep], Needs] = {
 }
 """The steps that are not listed run nothing on a node, or use the API of etcd, Kubernetes or Talos."""
 
-_PLATFORM_PROGRAMS = {"systemd": _programs("systemctl")}
-_ETCD_STEPS = (steps.StopEtcd, steps.StartEtcd, steps.SetDataAside, steps.PlaceData)
 _POD_FINDINGS = _CONTROL.findings - {"recovery.fence"}
 CHECKED_FINDINGS = frozenset().union(*(needs.findings for needs in STEP_NEEDS.values()))
-
-
-def step_needs(step: Step, platform: str) -> Needs:
-    if type(step) not in STEP_NEEDS:
-        return Needs()
-    needs = STEP_NEEDS[type(step)] | _PLATFORM_PROGRAMS.get(platform, Needs())
-    if platform == "systemd" and isinstance(step, _ETCD_STEPS):  # These steps work without the node's kubelet.
-        return replace(
-            needs, findings=needs.findings - _POD_FINDINGS, certificates=needs.certificates - {"kubelet.conf"}
-        )
-    if isinstance(step, StageManifests):
-        return needs | Needs(images=frozenset(step.images))
-    if isinstance(step, StartStoppedKubelet) and step.was_etcd_running:
-        return needs | _programs("crictl")  # Without a kubelet, nothing else stops the containers.
-    return needs
 
 
 def nodes_of(step: Step) -> tuple[str, ...]:
@@ -180,11 +163,3 @@ def nodes_of(step: Step) -> tuple[str, ...]:
             return step.nodes
         case _:
             return (step.node,) if step.node else ()
-
-
-def needs_by_node(planned: Iterable[Step], platform: str) -> dict[str, Needs]:
-    needs: dict[str, Needs] = {}
-    for step in planned:
-        for node in nodes_of(step) if type(step) in STEP_NEEDS else ():
-            needs[node] = needs.get(node, Needs()) | step_needs(step, platform)
-    return needs

@@ -13,13 +13,13 @@ from datetime import datetime
 
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.kubeadm.kubelet_advice import KUBELET_NEWER
 from etcd_dr.domain.kubeadm.steps import MoveDuplicateManifests, RenewCertificates, StartStoppedKubelet, SwitchManifests
 from etcd_dr.domain.nodes.environment import ENCRYPTION_FLAG_REMOVED, ENCRYPTION_KEYS_MISSING, EnvironmentDifference
 from etcd_dr.domain.nodes.kubelet_crashes import crash_hint
 from etcd_dr.domain.nodes.report import NodeReport, UnmetNeeds
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from etcd_dr.domain.recovery.kubelet_advice import KUBELET_NEWER
 from etcd_dr.domain.recovery.needs import CHECKED_FINDINGS, PEER_CERTIFICATES, Needs
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.stored_steps import Step

@@ -24,11 +24,15 @@ from etcd_dr.domain.nodes.environment import reset_passwords_hint
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.general_advice import general_advice, snapshot_argument
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState, StepFacts
-from etcd_dr.domain.recovery.kubelet_advice import KUBELET_CONFIGURATION, KUBELET_VERSION
 from etcd_dr.domain.recovery.losses import Loss, RecoveryRecord, describe_loss
 from etcd_dr.domain.recovery.plan import ExpectedCluster, MemberFact, Plan
 from etcd_dr.domain.recovery.steps import AwaitCluster, StartEtcd, StopEtcd
-from etcd_dr.domain.recovery.version_advice import VERSION_DIFFERS, group_by_value
+from etcd_dr.domain.recovery.version_advice import (
+    KUBELET_CONFIGURATION,
+    KUBELET_VERSION,
+    VERSION_DIFFERS,
+    group_by_value,
+)
 from etcd_dr.domain.recovery.worker_tasks import names_in, worker_tasks
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.stale_state import delete_nodes_hint

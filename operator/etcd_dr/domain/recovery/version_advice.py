@@ -8,7 +8,7 @@ from itertools import chain
 
 from etcd_dr.domain.kubernetes_version import minor_release, sorted_versions
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
-from etcd_dr.domain.recovery.former_manifests import ETCD
+from etcd_dr.domain.recovery.restored_control_plane import ETCD
 from etcd_dr.domain.recovery.version_comparison import VersionComparison
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.hints import ShellCommand, format_flags, hint
@@ -118,3 +118,7 @@ def _consistency_hint(comparison: VersionComparison) -> str:
         ShellCommand("kubeadm upgrade node"),
         "Take a snapshot afterward. Until then, new snapshots may not rebuild the cluster on blank machines.",
     )
+
+
+KUBELET_VERSION = "kubelet.version"
+KUBELET_CONFIGURATION = "kubelet.configuration"

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from etcd_dr.domain.kubeadm.former_manifests import FormerManifest
 from etcd_dr.domain.kubernetes_version import (
     are_same_versions,
     image_version,
@@ -19,8 +20,8 @@ from etcd_dr.domain.nodes.installation import Installation
 from etcd_dr.domain.nodes.report import PodManifest
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment
-from etcd_dr.domain.recovery.former_manifests import ETCD, FormerManifest, RestoredControlPlane
 from etcd_dr.domain.recovery.plan import API_SERVER, Plan
+from etcd_dr.domain.recovery.restored_control_plane import ETCD, RestoredControlPlane
 from etcd_dr.domain.snapshots.rebuild_files import KUBEADM_COMPONENTS
 from etcd_dr.domain.talos.steps import TalosConfigStep
 

@@ -5,15 +5,16 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Iterator, Mapping, Sequence
 
+from etcd_dr.domain.kubeadm.former_manifests import FormerManifest
+from etcd_dr.domain.kubeadm.kubelet_advice import kubelet_differences
 from etcd_dr.domain.kubeadm.steps import StageManifests, SwitchManifests, VerifyVersions
 from etcd_dr.domain.kubernetes_version import is_older, minor_releases
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.installation import recovery_directory
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import NodeEffect, PlanOptions
-from etcd_dr.domain.recovery.former_manifests import ETCD, FormerManifest
-from etcd_dr.domain.recovery.kubelet_advice import kubelet_differences
 from etcd_dr.domain.recovery.plan import API_SERVER, Plan
+from etcd_dr.domain.recovery.restored_control_plane import ETCD
 from etcd_dr.domain.recovery.step_list import insert_steps
 from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.recovery.version_advice import (

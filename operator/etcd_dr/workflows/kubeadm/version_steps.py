@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import posixpath
 
+from etcd_dr.domain.kubeadm.former_manifests import choose_manifests
+from etcd_dr.domain.kubeadm.kubelet_advice import KUBELET_NEWER, is_newer
 from etcd_dr.domain.kubeadm.steps import AwaitApiServer, StageManifests, SwitchManifests, VerifyVersions
 from etcd_dr.domain.kubernetes_version import image_version, minor_release, parse_version
-from etcd_dr.domain.recovery.former_manifests import ETCD, choose_manifests
 from etcd_dr.domain.recovery.journal import StepFacts
-from etcd_dr.domain.recovery.kubelet_advice import KUBELET_NEWER, KUBELET_VERSION, is_newer
 from etcd_dr.domain.recovery.plan import API_SERVER
+from etcd_dr.domain.recovery.restored_control_plane import ETCD
+from etcd_dr.domain.recovery.version_advice import KUBELET_VERSION
 from etcd_dr.errors import NodeFault, SnapshotNotFound
 from etcd_dr.workflows.kubeadm.api_server import ApiServerInaccessible, open_api_server
 from etcd_dr.workflows.nodes.examine_setup import examine_setup

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.recovery.check_rules import needs_by_node
 from etcd_dr.domain.recovery.journal import StepFacts
-from etcd_dr.domain.recovery.needs import Needs, needs_by_node
+from etcd_dr.domain.recovery.needs import Needs
 from etcd_dr.domain.recovery.node_checks import check_manual_repair
 from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.errors import HandsNeeded

@@ -15,8 +15,9 @@ from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.readiness.kit import passed_check, skipped_check
 from etcd_dr.domain.recovery import node_checks, steps
+from etcd_dr.domain.recovery.check_rules import needs_by_node
 from etcd_dr.domain.recovery.journal import StepFacts
-from etcd_dr.domain.recovery.needs import Needs, needs_by_node
+from etcd_dr.domain.recovery.needs import Needs
 from etcd_dr.domain.talos.steps import TalosPreflight
 from etcd_dr.domain.text import format_size
 from etcd_dr.errors import EtcdDrError, LocalStorageFull, NodeError, NodeFault

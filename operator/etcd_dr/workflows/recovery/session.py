@@ -28,12 +28,12 @@ from etcd_dr.domain.recovery.candidate import (
     PlanOptions,
     RecoveryMethod,
 )
+from etcd_dr.domain.recovery.check_rules import needs_by_node
 from etcd_dr.domain.recovery.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.recovery.kubernetes_layout import separate_writers
 from etcd_dr.domain.recovery.method_choice import NO_CHOICE, RecoveryChoice, recommended_candidate, restore_candidate
 from etcd_dr.domain.recovery.method_order import less_destructive_methods
-from etcd_dr.domain.recovery.needs import needs_by_node
 from etcd_dr.domain.recovery.new_machines import lost_members
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.steps import ManualStep, ReplaceFiles

@@ -13,19 +13,14 @@ from functools import cached_property
 
 from etcd_dr import boltdb
 from etcd_dr.concurrency import run_all
+from etcd_dr.domain.kubeadm.former_manifests import FormerManifest, advertised_address, choose_manifests
 from etcd_dr.domain.kubeadm.steps import InitControlPlane
 from etcd_dr.domain.kubernetes_version import are_same_versions, minor_release, minor_releases, sorted_versions
 from etcd_dr.domain.nodes.installation import Installation
 from etcd_dr.domain.objects.components import API_SERVER_KEYS, COMPONENT_KEY_PARTS, NODE_KEYS, ClusterComponents
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.former_manifests import (
-    ETCD,
-    FormerManifest,
-    RestoredControlPlane,
-    advertised_address,
-    choose_manifests,
-)
 from etcd_dr.domain.recovery.plan import API_SERVER, Plan
+from etcd_dr.domain.recovery.restored_control_plane import ETCD, RestoredControlPlane
 from etcd_dr.domain.recovery.version_comparison import RunningVersions, VersionComparison, controlled_pods, pod_versions
 from etcd_dr.domain.recovery.versions import format_minor_version, server_version
 from etcd_dr.domain.snapshots.rebuild_check import RebuildCode

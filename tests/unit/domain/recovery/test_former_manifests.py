@@ -11,10 +11,11 @@ import yaml
 
 from builders.kubeadm_files import as_companions
 from builders.upgrade import ETCD, NEW, OLD, SCHEDULER, manifests
+from etcd_dr.domain.kubeadm.former_manifests import choose_manifests
 from etcd_dr.domain.nodes.installation import Installation, UpgradeBackup
 from etcd_dr.domain.objects.body import ObjectBody
 from etcd_dr.domain.objects.components import ClusterComponents, MirrorPod
-from etcd_dr.domain.recovery.former_manifests import RestoredControlPlane, choose_manifests
+from etcd_dr.domain.recovery.restored_control_plane import RestoredControlPlane
 from etcd_dr.errors import NothingPossible
 from fakes.clock import START_TIME
 

@@ -22,7 +22,7 @@ from etcd_dr.adapters.kubeadm.node import ShellKubeadmNode
 from etcd_dr.adapters.nodes.scripts import PREAMBLE
 from etcd_dr.domain.kubeadm.steps import RenewCertificates
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.needs import step_needs
+from etcd_dr.domain.recovery.check_rules import step_needs
 from etcd_dr.ports.control_plane import Node as NodePort
 from etcd_dr.ports.kubeadm import KubeadmNode
 from etcd_dr.ports.pods import Volumes

@@ -15,68 +15,31 @@ from __future__ import annotations
 
 import hashlib
 import posixpath
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime
 from typing import Any
 
 import yaml
 
 from etcd_dr.domain.kubeadm.manifest_edits import PodSpec
 from etcd_dr.domain.kubeadm.settings import replace_address
-from etcd_dr.domain.kubernetes_version import is_same_version, minor_releases, sorted_versions
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.installation import Installation
 from etcd_dr.domain.objects.components import ClusterComponents
 from etcd_dr.domain.objects.pod_spec import with_stored_fields
 from etcd_dr.domain.recovery.plan import API_SERVER
-from etcd_dr.domain.snapshots.companions import CompanionFile, parse_name
+from etcd_dr.domain.recovery.restored_control_plane import ETCD, RestoredControlPlane
 from etcd_dr.domain.snapshots.rebuild_files import KUBEADM_COMPONENTS
 from etcd_dr.domain.snapshots.static_pod_files import is_below
 from etcd_dr.domain.yaml_loader import load_yaml
 from etcd_dr.errors import NothingPossible
 
-ETCD = "etcd"
 _DATA_FLAGS = ("data-dir", "wal-dir", "config-file")
 _PLANNED_FLAGS = (
     *_DATA_FLAGS,
     *("name", "initial-advertise-peer-urls", "listen-peer-urls", "advertise-client-urls", "force-new-cluster"),
     "etcd-servers",
 )
-
-
-@dataclass(frozen=True, slots=True)
-class RestoredControlPlane:
-    """The control plane at a restore point. `etcd_versions` is empty if it is unknown."""
-
-    at: datetime
-    kubernetes_versions: tuple[str, ...]
-    etcd_versions: tuple[str, ...] = ()
-    components: ClusterComponents = field(default_factory=ClusterComponents)
-    files: Sequence[CompanionFile] = ()
-
-    @property
-    def etcd_minors(self) -> tuple[str, ...]:
-        return minor_releases(self.etcd_versions)
-
-    @property
-    def kubernetes_label(self) -> str:
-        return " and ".join(self.kubernetes_versions)
-
-    def has_version(self, component: str, version: str, *, on: Collection[str]) -> bool:
-        """Return whether a component ran this version on the node with these names. Any version matches an unknown one."""
-        fallback = self.etcd_versions if component == ETCD else self.kubernetes_versions
-        own = sorted_versions(pod.version for pod in self.components.pods_on(on) if pod.component == component)
-        versions = own or self.components.versions_of(component) or fallback
-        return not versions or (bool(version) and any(is_same_version(version, known) for known in versions))
-
-    def stored_files(self) -> dict[str, dict[str, bytes]]:
-        """Return the control-plane files by origin and path."""
-        by_origin: dict[str, dict[str, bytes]] = {}
-        for file in self.files:
-            origin, path = parse_name(file.name)
-            by_origin.setdefault(origin, {})[path] = file.body
-        return by_origin
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,18 +9,17 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
+from etcd_dr.domain.kubeadm.former_manifests import advertised_address, is_same_node
 from etcd_dr.domain.kubeadm.kubelet_settings import parse_config_file, parse_kubelet_flags
 from etcd_dr.domain.kubernetes_version import minor_number, minor_release
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.installation import KUBELET_CONFIG_FILE, KUBELET_FLAGS_FILE, Installation
-from etcd_dr.domain.recovery.former_manifests import RestoredControlPlane, advertised_address, is_same_node
-from etcd_dr.domain.recovery.version_advice import group_by_value
+from etcd_dr.domain.recovery.restored_control_plane import RestoredControlPlane
+from etcd_dr.domain.recovery.version_advice import KUBELET_CONFIGURATION, KUBELET_VERSION, group_by_value
 from etcd_dr.domain.recovery.version_comparison import VersionComparison
 from etcd_dr.hints import ShellCommand, hint
 
-KUBELET_VERSION = "kubelet.version"
 KUBELET_NEWER = "kubelet.newer"
-KUBELET_CONFIGURATION = "kubelet.configuration"
 # kubeadm 1.34 moves the CRI socket from the flags to the configuration, where kubelets have read it since 1.27.
 _MOVED_SETTINGS = frozenset({"containerRuntimeEndpoint", "container-runtime-endpoint"})
 
