@@ -14,7 +14,7 @@ from builders.environment import FakeEnvironment
 from builders.planning_result import PlanningResult
 from builders.restore_output import assert_restore_follows_recommendation
 from etcd_dr.domain.changes.change_log import SegmentName
-from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.cluster import compute_member_id, format_etcd_id
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
@@ -26,7 +26,6 @@ from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.assessment import UserDeclaration
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, PlanOptions
 from etcd_dr.domain.recovery.journal import JournalEntry
-from etcd_dr.domain.recovery.new_cluster import compute_member_id
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.catalog import ClusterMarker
 from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL, TopologyMember

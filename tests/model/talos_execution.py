@@ -10,7 +10,7 @@ from pathlib import Path
 import crc32c
 
 from etcd_dr.adapters.journal import DirectoryJournal, LocalWorkDirectories
-from etcd_dr.domain.recovery.new_cluster import compute_cluster_id, compute_member_id
+from etcd_dr.domain.cluster import compute_cluster_id, compute_member_id
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.talos.node_state import DATABASE_FILE
 from etcd_dr.ports.programs import MemberRestoreRequest

@@ -6,6 +6,8 @@ because JSON numbers lose precision above 2^53.
 
 from __future__ import annotations
 
+import hashlib
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 DEFAULT_QUOTA_BYTES = 2 << 30
@@ -140,3 +142,15 @@ class KeyCount:
     revision: int
     raft_term: int
     cluster_id: int
+
+
+def compute_member_id(peer_urls: Iterable[str], token: str) -> int:
+    return _hash_to_id("".join(sorted(peer_urls)).encode() + token.encode())
+
+
+def compute_cluster_id(member_ids: Iterable[int]) -> int:
+    return _hash_to_id(b"".join(member.to_bytes(8, "big") for member in sorted(member_ids)))
+
+
+def _hash_to_id(data: bytes) -> int:
+    return int.from_bytes(hashlib.sha1(data, usedforsecurity=False).digest()[:8], "big")

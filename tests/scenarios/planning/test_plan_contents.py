@@ -8,14 +8,13 @@ import pytest
 
 from builders.planning import ALL_MEMBERS, PlanningHarness
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.kubeadm.steps import RemoveAddresses
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.recovery.candidate import MissingCompanions, PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.general_advice import general_advice
 from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
 from etcd_dr.domain.recovery.planner import build_plan
-from etcd_dr.domain.recovery.steps import BuildData, TakeSnapshot, VerifyCluster
+from etcd_dr.domain.recovery.steps import BuildData, RemoveAddresses, TakeSnapshot, VerifyCluster
 from etcd_dr.domain.signatures import UNSIGNED
 from etcd_dr.domain.snapshots.manifest import ExternalBackupLocation
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP

@@ -92,24 +92,6 @@ class RestartKubelet(NodeStep):
     check: str = "the kubelet service is running. Containers keep running during the restart"
 
 
-class RemoveAddresses(PlanStep):
-    """Delete stale API server addresses that have no lease and would therefore never expire.
-
-    API servers use these addresses to discover each other, so this step runs while all API servers are stopped. `keys`
-    lists the etcd keys to delete. A key is skipped if it has since been updated.
-    """
-
-    kind: Literal["remove-addresses"] = "remove-addresses"
-    title: str = "remove the stale API server addresses from the restored data ({addresses})"
-    why: str = "these stale addresses never expire, so some in-cluster API requests would keep failing"
-    check: str = "the addresses are removed. A running API server registers its address again within 10 s"
-    keys: tuple[str, ...]
-    endpoint: str
-
-    def placeholder_values(self) -> dict[str, Any]:
-        return super().placeholder_values() | {"addresses": ", ".join(key.rpartition("/")[2] for key in self.keys)}
-
-
 class StartFirstApiServer(PlanStep):
     """Start the control plane on a single node first, and run a test pod.
 

@@ -20,7 +20,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from etcd_dr.domain.cluster import format_etcd_id, quorum_size
+from etcd_dr.domain.cluster import compute_member_id, format_etcd_id, quorum_size
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.pods.statefulset import ABANDONED_ANNOTATION, Document, StatefulSetReport
 from etcd_dr.domain.pods.steps import AbandonVolumes, BindVolume, CheckVolumes, ReserveVolume
@@ -28,7 +28,6 @@ from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, Candidate, NodeEffect, Preconditions, RecoveryMethod
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
-from etcd_dr.domain.recovery.new_cluster import compute_member_id
 from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
 from etcd_dr.domain.recovery.regressions import snapshots_for_cluster
 from etcd_dr.domain.recovery.start_and_repair import IMMEDIATE_SNAPSHOT_REASON, startable_members

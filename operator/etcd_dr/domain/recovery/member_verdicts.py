@@ -19,7 +19,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from etcd_dr.domain.cluster import MemberStatus, format_etcd_id, parse_etcd_id, quorum_size
+from etcd_dr.domain.cluster import MemberStatus, compute_member_id, format_etcd_id, parse_etcd_id, quorum_size
 from etcd_dr.domain.health.faults import FaultEvidence, fault_evidence, has_only_wal, is_disk_full, stale_peer_urls
 from etcd_dr.domain.health.log_causes import (
     Cause,
@@ -45,7 +45,6 @@ from etcd_dr.domain.recovery.assessment import (
     UserDeclaration,
 )
 from etcd_dr.domain.recovery.divergence import Divergence
-from etcd_dr.domain.recovery.new_cluster import compute_member_id
 from etcd_dr.domain.recovery.regressions import snapshots_for_cluster
 from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION, WrittenRevisions, written_range, written_ranges
 from etcd_dr.domain.text import format_count

@@ -19,19 +19,18 @@ The steps are for nodes that provide shell access.
 
 from __future__ import annotations
 
-import hashlib
 import shlex
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import urlsplit
 
-from etcd_dr.domain.cluster import format_etcd_id, outgrows_default_quota
+from etcd_dr.domain.cluster import compute_cluster_id, compute_member_id, format_etcd_id, outgrows_default_quota
 from etcd_dr.domain.health.report import quota_bytes
 from etcd_dr.domain.kubeadm import machine_plan as kubeadm_steps
 from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
-from etcd_dr.domain.kubeadm.steps import PrepareMachine, RemoveAddresses, RestartKubelet, StartKubelet, UpdateEndpoint
+from etcd_dr.domain.kubeadm.steps import PrepareMachine, RestartKubelet, StartKubelet, UpdateEndpoint
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.nodes.disk_space import restored_size_bytes
 from etcd_dr.domain.nodes.platforms import get_platform
@@ -55,6 +54,7 @@ from etcd_dr.domain.recovery.plan import (
     api_server_nodes,
 )
 from etcd_dr.domain.recovery.step_list import KUBELET_BACKOFF_REASON, StepList
+from etcd_dr.domain.recovery.steps import RemoveAddresses
 from etcd_dr.domain.recovery.workload_plan import protection_fields
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.domain.text import format_timestamp
@@ -196,18 +196,6 @@ def expected_ids(initial_cluster: Mapping[str, Sequence[str]], token: str) -> tu
     """
     members = {name: compute_member_id(urls, token) for name, urls in initial_cluster.items()}
     return compute_cluster_id(members.values()), members
-
-
-def compute_member_id(peer_urls: Iterable[str], token: str) -> int:
-    return _hash_to_id("".join(sorted(peer_urls)).encode() + token.encode())
-
-
-def compute_cluster_id(member_ids: Iterable[int]) -> int:
-    return _hash_to_id(b"".join(member.to_bytes(8, "big") for member in sorted(member_ids)))
-
-
-def _hash_to_id(data: bytes) -> int:
-    return int.from_bytes(hashlib.sha1(data, usedforsecurity=False).digest()[:8], "big")
 
 
 @dataclass(frozen=True, slots=True)

@@ -553,3 +553,21 @@ class ManualStep(PlanStep):
         place = f" on {self.node}" if self.node else ""
         task = self.instruction.partition("\n")[0].partition(". ")[0].rstrip(".:")
         return super().placeholder_values() | {"place": place, "task": task}
+
+
+class RemoveAddresses(PlanStep):
+    """Delete stale API server addresses that have no lease and would therefore never expire.
+
+    API servers use these addresses to discover each other, so this step runs while all API servers are stopped. `keys`
+    lists the etcd keys to delete. A key is skipped if it has since been updated.
+    """
+
+    kind: Literal["remove-addresses"] = "remove-addresses"
+    title: str = "remove the stale API server addresses from the restored data ({addresses})"
+    why: str = "these stale addresses never expire, so some in-cluster API requests would keep failing"
+    check: str = "the addresses are removed. A running API server registers its address again within 10 s"
+    keys: tuple[str, ...]
+    endpoint: str
+
+    def placeholder_values(self) -> dict[str, Any]:
+        return super().placeholder_values() | {"addresses": ", ".join(key.rpartition("/")[2] for key in self.keys)}

@@ -18,7 +18,6 @@ from etcd_dr.domain.kubeadm.steps import (
     AwaitApiServer,
     AwaitNodes,
     CheckMachines,
-    RemoveAddresses,
     RestartKubelet,
     StartFirstApiServer,
     VerifyKubernetes,
@@ -27,6 +26,7 @@ from etcd_dr.domain.nodes.api_servers import control_plane_problems
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.plan import API_SERVER
+from etcd_dr.domain.recovery.steps import RemoveAddresses
 from etcd_dr.domain.stale_state import parse_masterlease_address
 from etcd_dr.errors import KubernetesError, NodeError, NodeFault
 from etcd_dr.ports.kubernetes import ApiServer

@@ -21,7 +21,6 @@ from etcd_dr.domain.kubeadm.steps import (
     PrepareMachine,
     RecordNodes,
     RelaxWebhooks,
-    RemoveAddresses,
     RenewCertificates,
     RestartKubelet,
     RestoreWebhooks,
@@ -37,6 +36,7 @@ from etcd_dr.domain.kubeadm.steps import (
 from etcd_dr.domain.pods.steps import AbandonVolumes, BindVolume, CheckVolumes, ReserveVolume
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.steps import RemoveAddresses
 from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.talos.steps import (
     TalosApplyConfig,

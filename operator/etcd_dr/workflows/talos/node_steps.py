@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from etcd_dr.concurrency import run_all
-from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.cluster import compute_member_id, format_etcd_id
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.observation import ProbeResult
@@ -30,7 +30,6 @@ from etcd_dr.domain.nodes.etcd import raise_if_forces_new_cluster
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import StepFacts
-from etcd_dr.domain.recovery.new_cluster import compute_member_id
 from etcd_dr.domain.talos.disk_space import find_disk_shortages
 from etcd_dr.domain.talos.methods import (
     CLUSTER_TOKEN,

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.cluster import compute_cluster_id, compute_member_id, format_etcd_id
 from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.domain.recovery.assessment import AssessmentInput
 from etcd_dr.domain.recovery.assessor import assess
@@ -16,8 +16,6 @@ from etcd_dr.domain.recovery.new_cluster import (
     NewMembers,
     add_alarm_steps,
     add_build_steps,
-    compute_cluster_id,
-    compute_member_id,
     expected_ids,
 )
 from etcd_dr.domain.recovery.plan import ExpectedCluster, ExpectedMember, SourceChoice

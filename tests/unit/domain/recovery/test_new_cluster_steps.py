@@ -15,7 +15,7 @@ from builders.planner_input import (
     with_launch,
 )
 from builders.planning import PlanningHarness
-from etcd_dr.domain.kubeadm.steps import AwaitApiServer, AwaitNodes, RemoveAddresses, RestartKubelet, VerifyKubernetes
+from etcd_dr.domain.kubeadm.steps import AwaitApiServer, AwaitNodes, RestartKubelet, VerifyKubernetes
 from etcd_dr.domain.members.observation import NOT_PROBED
 from etcd_dr.domain.nodes.disk_space import restored_size_bytes
 from etcd_dr.domain.recovery import steps
@@ -35,6 +35,7 @@ from etcd_dr.domain.recovery.new_cluster import (
 )
 from etcd_dr.domain.recovery.plan import SourceChoice
 from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.recovery.steps import RemoveAddresses
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 
 GIB = 1 << 30

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 
 import pytest
 
+from etcd_dr.domain.cluster import compute_member_id
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.pods.volumes import (
     ReleasedVolume,
@@ -16,7 +17,6 @@ from etcd_dr.domain.recovery.assessment import (
     MemberAssessment,
     MemberVerdict,
 )
-from etcd_dr.domain.recovery.new_cluster import compute_member_id
 from fakes.catalog import State
 from fakes.clock import START_TIME
 from unit.domain.recovery.pod_cluster import ALL_PODS, REGRESSION, RELEASE_TIME, PodCluster, member_data
