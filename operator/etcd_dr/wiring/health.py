@@ -150,7 +150,7 @@ def inspect_talos_nodes(
         deadline=deadline,
         open_api=open_api,
         roles=parse_client_identity(fleet.context()).roles,
-        etcd=_make_health_check(target, context, seconds=deadline, deadline=deadline, nodes=fleet)
+        etcd=make_etcd_check(target, context, seconds=deadline, deadline=deadline, nodes=fleet)
         if with_health
         else None,
         snapshots=snapshot_facts,
@@ -174,7 +174,7 @@ def inspect_hosts(
         platform=control_plane.platform,
         clock=context.clock,
         deadline=deadline,
-        etcd=_make_health_check(
+        etcd=make_etcd_check(
             target, context, seconds=member_timeout_seconds(target, target.health, "timeout"), deadline=deadline
         )
         if target.etcd is not None
@@ -200,7 +200,7 @@ def inspect_unreachable_members(
     return inspect_hosts(replace(target, etcd=None), context, nodes=nodes, deadline=deadline, snapshot_facts=None)
 
 
-def _make_health_check(
+def make_etcd_check(
     target: Target, context: Context, *, seconds: float, deadline: float, nodes: TalosNodes | None = None
 ) -> EtcdCheckOptions:
     from etcd_dr.workflows.nodes.examine import EtcdCheckOptions

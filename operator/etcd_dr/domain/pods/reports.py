@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.pods.owners import OwningController
 from etcd_dr.domain.pods.statefulset import StatefulSetReport
@@ -13,3 +15,9 @@ def statefulset_report(node: NodeReport | None) -> StatefulSetReport | None:
 
 def owning_controllers(node: NodeReport | None) -> tuple[OwningController, ...]:
     return node.owners if node is not None else ()
+
+
+def with_statefulset(
+    node: NodeReport, report: StatefulSetReport, owners: tuple[OwningController, ...] = ()
+) -> NodeReport:
+    return replace(node, pods=report, owners=owners)

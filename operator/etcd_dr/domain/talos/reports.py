@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
-from etcd_dr.domain.nodes.report import NodeReport
+import re
+from dataclasses import replace
+
+from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.nodes.report import DiskSpace, NodeReport
 from etcd_dr.domain.talos.maintenance import MaintenanceMachine
-from etcd_dr.domain.talos.node_state import TalosReport
+from etcd_dr.domain.talos.node_state import DATA_DIRECTORY, TalosReport, mapping_or_empty, talos_launch
+
+_IMAGE_TAG = re.compile(r":v?(\d+\.\d+\.\d+[^@]*)")
 
 
 def talos_report(node: NodeReport | None) -> TalosReport | None:
@@ -13,3 +19,46 @@ def talos_report(node: NodeReport | None) -> TalosReport | None:
 
 def maintenance_machine(node: NodeReport | None) -> MaintenanceMachine | None:
     return node.maintenance if node is not None else None
+
+
+def report_from_talos(talos: TalosReport) -> NodeReport:
+    """Convert Talos API results to a platform-independent report.
+
+    If a query failed, the corresponding fields are left unset, and `unknown_reason` contains the error.
+
+    The etcd cluster ID is left unset because Talos does not report it. An ID derived from the cluster's CA would
+    not change after a recovery, so it could not distinguish old data from restored data.
+    """
+    launch = talos.launch
+    mount = talos.mount(DATA_DIRECTORY if talos.has_etcd_volume else "/var")
+    image = _IMAGE_TAG.search(str(mapping_or_empty(talos.etcd_spec.value).get("image") or ""))
+    return NodeReport(
+        talos.address,
+        is_running=talos.etcd.state in ("Running", "Stopping") if talos.etcd.state else None,
+        etcd=launch,
+        etcd_version=image[1] if image and launch is not None else None,
+        data=talos.data_directory.value,
+        disk=DiskSpace(mount.available_bytes, mount.size_bytes) if mount is not None else None,
+        log_tail=tuple((talos.etcd_log.value or "").splitlines()),
+        unknown_reason="; ".join(talos.problems),
+        clock=talos.clock.value,
+        talos=talos,
+    )
+
+
+def report_from_maintenance(name: str, machine: MaintenanceMachine, *, is_moved: bool = False) -> NodeReport:
+    """Describe a machine in Talos maintenance mode as an empty node, with the member that it would run.
+
+    If `is_moved` is set, `name` is the static address that the machine takes with its configuration.
+    """
+    return NodeReport(
+        name,
+        is_running=False,
+        etcd=talos_launch(name, [name.strip("[]")] if is_moved else [machine.host]),
+        data=DataState(DATA_DIRECTORY, exists=False),
+        maintenance=machine,
+    )
+
+
+def with_maintenance_machine(node: NodeReport, machine: MaintenanceMachine) -> NodeReport:
+    return replace(node, maintenance=machine)

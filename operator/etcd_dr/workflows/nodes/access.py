@@ -11,17 +11,17 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import ControlPlane, Node
 from etcd_dr.ports.talos import TalosFleet
 
-_NODE_TIMEOUT_SECONDS = 20.0
-_PARALLEL_NODES = 8
+NODE_TIMEOUT_SECONDS = 20.0
+PARALLEL_NODES = 8
 
 
 def check_node_access(control_plane: ControlPlane) -> tuple[NodeAccess, ...]:
-    return tuple(run_all(_check_node, control_plane.nodes, limit=_PARALLEL_NODES))
+    return tuple(run_all(_check_node, control_plane.nodes, limit=PARALLEL_NODES))
 
 
 def _check_node(node: Node) -> NodeAccess:
     try:
-        report = node.inspect(deadline=_NODE_TIMEOUT_SECONDS)
+        report = node.inspect(deadline=NODE_TIMEOUT_SECONDS)
     except NodeError as error:
         return NodeAccess(node.name, node.location, Failure.of(error))
     if report.etcd is None:
@@ -37,9 +37,9 @@ def check_talos_access(fleet: TalosFleet) -> tuple[NodeAccess, ...]:
         location = f"Talos API {address}"
         try:
             with closing(fleet.open(address)) as node:
-                node.version(deadline=_NODE_TIMEOUT_SECONDS)
+                node.version(deadline=NODE_TIMEOUT_SECONDS)
         except EtcdError as error:
             return NodeAccess(address, location, Failure.of(error))
         return NodeAccess(address, location)
 
-    return tuple(run_all(check, fleet.nodes(), limit=_PARALLEL_NODES))
+    return tuple(run_all(check, fleet.nodes(), limit=PARALLEL_NODES))

@@ -51,7 +51,7 @@ from etcd_dr.workflows.health.check_health import seconds_until_recheck
 
 TalosQuery = Callable[[TalosNode, float], Any]
 """A function that queries a Talos node, given a timeout in seconds. It raises the same errors as `TalosNode`."""
-_GRACE_SECONDS = 0.7
+GRACE_SECONDS = 0.7
 _CLOSE_SECONDS = 1.0
 _LOG_LINES = 400
 _API_CALL_LOG_LINE = re.compile(r"(\d{4}/\S+ \S+ )?machined[ /]")
@@ -164,7 +164,7 @@ def examine_hosts(
     checked for entries that would affect an upgrade.
     """
     taken_at = clock.now()
-    until = clock.monotonic() + deadline + _GRACE_SECONDS
+    until = clock.monotonic() + deadline + GRACE_SECONDS
     reports_by_name: dict[str, NodeReport] = {}
     health_checks = EtcdCheckRunner(etcd, clock, platform, snapshots) if etcd is not None else None
 
@@ -296,7 +296,7 @@ def examine_talos(
 
     `roles` lists the client's roles in the talosconfig. `is_complete` is True if `addresses` includes all known nodes.
     """
-    until = clock.monotonic() + deadline + _GRACE_SECONDS
+    until = clock.monotonic() + deadline + GRACE_SECONDS
     health_checks = EtcdCheckRunner(etcd, clock, "talos", snapshots) if etcd is not None else None
     health_check_done = health_checks.first_check_done if health_checks is not None else None
     inspections = [

@@ -25,14 +25,14 @@ from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint
 
 _HOUR_SECONDS = 3600.0
-_RESTORE_HINT = hint(
+RESTORE_HINT = hint(
     "If that is not possible, recover the cluster. This command offers the least destructive method first, and "
     "changes nothing until you confirm:",
     ShellCommand("etcd-dr restore"),
 )
 
 
-_QUORUM_LOST = FindingCode(
+QUORUM_LOST = FindingCode(
     "quorum.lost",
     "critical",
     "Linearizable reads fail because too few voting members respond or agree on a leader.",
@@ -41,7 +41,7 @@ _QUORUM_LOST = FindingCode(
 )
 
 
-@rule.cluster(_QUORUM_LOST)
+@rule.cluster(QUORUM_LOST)
 def quorum_lost(check: ClusterCheck) -> Iterator[RuleMatch]:
     if check.quorum.verdict is QuorumVerdict.LOST_MAY_RETURN:
         unreachable = sorted(
@@ -49,7 +49,7 @@ def quorum_lost(check: ClusterCheck) -> Iterator[RuleMatch]:
         )
         next_step = hint(
             "Bring each unreachable member back online. That loses nothing, as long as its data directory is intact.",
-            _RESTORE_HINT,
+            RESTORE_HINT,
         )
         if may_be_electing(check.view):
             next_step = hint(
@@ -64,7 +64,7 @@ def quorum_lost(check: ClusterCheck) -> Iterator[RuleMatch]:
         )
 
 
-@rule.talos(_QUORUM_LOST)
+@rule.talos(QUORUM_LOST)
 def talos_quorum_lost(observation: TalosObservation) -> Iterator[RuleMatch]:
     """If the health check was inconclusive, infer quorum loss from the Talos etcd service states."""
     if (
@@ -82,7 +82,7 @@ def talos_quorum_lost(observation: TalosObservation) -> Iterator[RuleMatch]:
         f"{format_count(len(observation.control_planes), 'control-plane node')}",
         hint(
             "Bring the members back online. That loses nothing, as long as the nodes' disks are intact.",
-            _RESTORE_HINT,
+            RESTORE_HINT,
         ),
         evidence=dict(states),
     )
@@ -104,7 +104,7 @@ def quorum_unknown(check: ClusterCheck) -> Iterator[RuleMatch]:
         next_step = hint(
             "First make sure that the members are down, and not only unreachable from this machine. Bringing them back "
             "online with their data loses nothing.",
-            _RESTORE_HINT,
+            RESTORE_HINT,
         )
     yield RuleMatch(
         f"cannot determine from this machine whether the cluster has quorum: {check.quorum.reason}",

@@ -107,7 +107,7 @@ def host_clocks(observation: HostsObservation) -> Iterator[RuleMatch]:
                 "then check each node:",
                 ShellCommand("timedatectl"),
             ),
-            evidence=_clock_offsets(readings),
+            evidence=clock_offsets(readings),
         )
 
 
@@ -133,11 +133,11 @@ def talos_clocks(observation: TalosObservation) -> Iterator[RuleMatch]:
                 "status:",
                 ShellCommand(f"talosctl -e {hosts[0]} -n {','.join(hosts)} get timestatus"),
             ),
-            evidence=_clock_offsets(readings),
+            evidence=clock_offsets(readings),
         )
 
 
-def _clock_offsets(readings: dict[str, ClockReading]) -> dict[str, float]:
+def clock_offsets(readings: dict[str, ClockReading]) -> dict[str, float]:
     return {node: round(reading.offset_seconds, 1) for node, reading in readings.items()}
 
 

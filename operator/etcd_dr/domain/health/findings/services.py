@@ -40,7 +40,7 @@ from etcd_dr.domain.talos.node_state import RECOVERABLE_STATES, TalosReport
 from etcd_dr.domain.text import collapse_whitespace, join_host_port
 from etcd_dr.hints import ShellCommand, fill_hint, hint
 
-_CRASH_LOOP_ATTEMPTS = 2
+CRASH_LOOP_ATTEMPTS = 2
 _NEVER_VOTES = "member.never_votes"
 """This finding supersedes `log.learner`, because it also explains that the learner cannot be promoted."""
 MAX_LINE_LENGTH = 600
@@ -57,23 +57,23 @@ def describe_log_cause(cause: LogCause, lines: Sequence[str], next_step: str, *,
 
 @rule.host(*CAUSES)
 def etcd_log_causes(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
-    is_crash_looping = node.restart_count >= _CRASH_LOOP_ATTEMPTS and not has_served(node.log_tail)
+    is_crash_looping = node.restart_count >= CRASH_LOOP_ATTEMPTS and not has_served(node.log_tail)
     is_stable = bool(node.is_running) and not is_crash_looping
     log = node.log_tail if is_crash_looping else since_last_start(node.log_tail)
     member = observation.member_of(node)
-    ignored = _resolved_causes(observation.alarms, member)
+    ignored = resolved_causes(observation.alarms, member)
     if member is not None and any(
         finding.code == _NEVER_VOTES and finding.member == member.label for finding in observation.health
     ):
         ignored.add("log.learner")
     commands = _hint_commands(observation, node)
-    for cause, lines in _find_causes(
+    for cause, lines in find_causes(
         log, ignored, read_at=to_remote_time(node.clock, observation.taken_at), is_stable=is_stable
     ):
         yield describe_log_cause(cause, lines, fill_hint(cause.next_step, commands))
 
 
-def _find_causes(
+def find_causes(
     log: Sequence[str], ignored: Collection[str], *, read_at: datetime, is_stable: bool
 ) -> Iterator[tuple[LogCause, Sequence[str]]]:
     for cause in CAUSES:
@@ -82,7 +82,7 @@ def _find_causes(
             yield cause, lines
 
 
-def _resolved_causes(alarms: Collection[Alarm] | None, member: Member | None) -> set[str]:
+def resolved_causes(alarms: Collection[Alarm] | None, member: Member | None) -> set[str]:
     """Return the codes of logged problems that are now resolved, based on the alarms and member list.
 
     `alarms` is None if the alarms could not be listed.
@@ -129,15 +129,15 @@ def talos_etcd_log_causes(observation: TalosObservation, node: TalosReport) -> I
     if service is None or service.is_healthy:
         return
     log: Sequence[str] = (node.etcd_log.value or "").splitlines()
-    is_stable = service.state == "Running" and len(service.crashes) < _CRASH_LOOP_ATTEMPTS
+    is_stable = service.state == "Running" and len(service.crashes) < CRASH_LOOP_ATTEMPTS
     log = since_last_start(log) if is_stable else log
     member = next((member for member in observation.membership if observation.node_of(member) is node), None)
     # The `etcd.removed` and `etcd.learner` findings are more detailed than the corresponding log causes.
-    ignored = {"log.removed", *_resolved_causes(observation.listed_alarms, member)}
+    ignored = {"log.removed", *resolved_causes(observation.listed_alarms, member)}
     if member is not None:
         ignored.add("log.learner")
     commands = _talos_hint_commands(node)
-    for cause, lines in _find_causes(
+    for cause, lines in find_causes(
         log, ignored, read_at=to_remote_time(node.clock.value, observation.taken_at), is_stable=is_stable
     ):
         yield describe_log_cause(cause, lines, fill_hint(cause.talos_next_step or cause.next_step, commands))
@@ -206,7 +206,7 @@ def kubelet_down(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
     )
     yield RuleMatch(
         f"{problem}, so static pods cannot be started or stopped"
-        + (f"; last log message: {_last_line(node.kubelet_log)}" if node.kubelet_log else ""),
+        + (f"; last log message: {last_line(node.kubelet_log)}" if node.kubelet_log else ""),
         crash_hint(node)
         or hint(
             "Restart the kubelet:",
@@ -282,7 +282,7 @@ def etcd_down(observation: HostsObservation, node: NodeReport) -> Iterator[RuleM
     if node.is_running is None or not should_run:
         return
     attempts = node.restart_count
-    last_message = last_startup_error(node.log_tail) or _last_line(node.log_tail)
+    last_message = last_startup_error(node.log_tail) or last_line(node.log_tail)
     if node.is_running is False and attempts < _MIN_REPORTED_RESTARTS:
         yield RuleMatch(
             "etcd is not running" + (f"; last log message: {last_message}" if last_message else ""),
@@ -713,5 +713,5 @@ def not_joined(observation: TalosObservation, node: TalosReport) -> Iterator[Rul
     )
 
 
-def _last_line(log: Iterable[str]) -> str:
+def last_line(log: Iterable[str]) -> str:
     return next((collapse_whitespace(line)[:200] for line in reversed(tuple(log)) if line.strip()), "")
