@@ -17,11 +17,11 @@ from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, parse_name
 from etcd_dr.domain.snapshots.rebuild_files import RebuildFiles, find_needed_paths, select_rebuild_files
 from etcd_dr.errors import KubernetesError, NodeUnreachable, SnapshotNotFound
-from etcd_dr.ports.kubeadm import MachineFile
+from etcd_dr.ports.kubeadm import KubeadmNode, MachineFile
 from etcd_dr.ports.kubernetes import ApiServer, ClusterObjects
 from etcd_dr.workflows.companions import read_companions
 from etcd_dr.workflows.kubeadm.api_server import ApiServerInaccessible, open_api_server
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.execution import RecoveryExecution, missing_requirement_error
 from etcd_dr.workflows.recovery.node_steps import trusted_snapshots
 
 CONFIG_FILE = "kubeadm.yaml"
@@ -62,7 +62,7 @@ def registered_machines(execution: RecoveryExecution) -> dict[str, KubeadmMachin
 def fit_kubelet(
     execution: RecoveryExecution, machine: KubeadmMachine, settings: KubeletSettings, *, old_hosts: Collection[str]
 ) -> MachineKubelet:
-    node = execution.kubeadm_node(machine.node)
+    node = kubeadm_node(execution, machine.node)
     deadline = execution.limits.node_deadline
     crictl_config = b"".join(file.body for file in node.read_files([CRICTL_CONFIG], deadline=deadline).values())
     existing = node.find_existing(settings.paths(crictl_config), deadline=deadline)
@@ -85,7 +85,7 @@ def read_waiting_kubelets(execution: RecoveryExecution, objects: ClusterObjects,
 
 
 def run_kubeadm(execution: RecoveryExecution, node: str, *arguments: str) -> str:
-    runner = execution.kubeadm_node(node)
+    runner = kubeadm_node(execution, node)
     return runner.run_kubeadm(*arguments, recovery_id=execution.recovery_id, deadline=KUBEADM_SECONDS)
 
 
@@ -140,13 +140,13 @@ def read_stored_files(execution: RecoveryExecution) -> Files:
 
 def read_node_files(execution: RecoveryExecution, name: str) -> Files:
     """Return a node's static pod manifests, and the keys and files that they need."""
-    manifests = execution.kubeadm_node(name).read_static_pods(deadline=execution.limits.node_deadline)
+    manifests = kubeadm_node(execution, name).read_static_pods(deadline=execution.limits.node_deadline)
     return with_files_of_node(execution, name, manifests)
 
 
 def with_files_of_node(execution: RecoveryExecution, name: str, files: Files) -> Files:
     """Read the files that the manifests in `files` need from a node. The node's versions take precedence."""
-    node = execution.kubeadm_node(name)
+    node = kubeadm_node(execution, name)
     requested: set[str] = set()
     while True:
         needed = find_needed_paths({path: file.body for path, file in files.items()})
@@ -173,3 +173,10 @@ def shared_files(files: Files) -> tuple[RebuildFiles, Files]:
     if (service := selection.etcd_service) is not None:
         paths += (*service.unit_files, *service.authority_files)
     return selection, {path: files[path] for path in paths}
+
+
+def kubeadm_node(execution: RecoveryExecution, name: str) -> KubeadmNode:
+    node = execution.node(name)
+    if not isinstance(node, KubeadmNode):
+        raise missing_requirement_error(KubeadmNode)
+    return node

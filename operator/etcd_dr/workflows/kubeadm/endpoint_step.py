@@ -30,6 +30,7 @@ from etcd_dr.ports.kubernetes import ClusterObjects
 from etcd_dr.workflows.kubeadm.access import (
     call_api,
     checked_facts,
+    kubeadm_node,
     planned_setup,
     read_live_settings,
     run_kubeadm,
@@ -79,7 +80,7 @@ def undo_update_endpoint(step: UpdateEndpoint, execution: RecoveryExecution) -> 
     for name in step.nodes:
         for path in _KUBECONFIGS:
             execution.node(name).revert_file(path, recovery_id=execution.recovery_id, deadline=deadline)
-        execution.kubeadm_node(name).restart_kubelet(deadline=deadline)
+        kubeadm_node(execution, name).restart_kubelet(deadline=deadline)
     return {"endpoint": old}
 
 
@@ -122,7 +123,7 @@ def _update_objects(
 
 def _update_kubeconfigs(name: str, old: str, new: str, execution: RecoveryExecution) -> None:
     deadline = execution.limits.node_deadline
-    for path, file in execution.kubeadm_node(name).read_files(_KUBECONFIGS, deadline=deadline).items():
+    for path, file in kubeadm_node(execution, name).read_files(_KUBECONFIGS, deadline=deadline).items():
         body = replace_server(file.body.decode(errors="surrogateescape"), old, new).encode(errors="surrogateescape")
         execution.node(name).replace_file(
             path, body, mode=file.mode, recovery_id=execution.recovery_id, deadline=deadline
@@ -131,7 +132,7 @@ def _update_kubeconfigs(name: str, old: str, new: str, execution: RecoveryExecut
 
 def _reissue_certificate(name: str, settings: KubeadmSettings, host: str, execution: RecoveryExecution) -> None:
     """Add `host` to the certificate of a node's API server, which reloads the certificate by itself."""
-    node = execution.kubeadm_node(name)
+    node = kubeadm_node(execution, name)
     recovery_id = execution.recovery_id
     deadline = execution.limits.node_deadline
     directory = settings.certificates_directory

@@ -17,7 +17,7 @@ from etcd_dr.domain.nodes.etcd_service import UNIT, KeyPairPaths, SystemdEtcd
 from etcd_dr.domain.recovery import steps
 from etcd_dr.errors import RecoveryError
 from etcd_dr.ports.kubeadm import MachineFile
-from etcd_dr.workflows.kubeadm.access import Files, checked_list, planned_setup, registration_of
+from etcd_dr.workflows.kubeadm.access import Files, checked_list, kubeadm_node, planned_setup, registration_of
 from etcd_dr.workflows.recovery import member_steps
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 
@@ -89,7 +89,7 @@ def join_member(step: JoinControlPlane, members: Sequence[Member], execution: Re
     if not any(member.peer_urls == step.peer_urls and not member.is_learner for member in members):
         addition = steps.AddLearner(id=step.id, phase=step.phase, member=name, peer_urls=step.peer_urls)
         member_steps.add_learner(addition, execution)
-    execution.kubeadm_node(step.node).enable_unit(UNIT, deadline=deadline)
+    kubeadm_node(execution, step.node).enable_unit(UNIT, deadline=deadline)
     execution.node(step.node).start_etcd(recovery_id=execution.recovery_id, deadline=deadline)
     promotion = steps.PromoteLearner(
         id=step.id, phase=step.phase, member=name, peer_urls=step.peer_urls, deadline_seconds=_CATCH_UP_SECONDS

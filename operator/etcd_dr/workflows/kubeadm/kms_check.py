@@ -28,6 +28,7 @@ from etcd_dr.workflows.kubeadm.access import (
     KUBEADM_SECONDS,
     Files,
     fit_kubelet,
+    kubeadm_node,
     shared_files,
     with_files_of_node,
 )
@@ -117,7 +118,7 @@ def _query_plugin(
     files: Files,
     execution: RecoveryExecution,
 ) -> DataKeys:
-    node = execution.kubeadm_node(machine.node)
+    node = kubeadm_node(execution, machine.node)
     files = {**files, **node.read_static_pods(deadline=execution.limits.node_deadline)}
     provider, pod = locate_plugin(provider, shared_files(files)[0])
     trial = None

@@ -14,6 +14,7 @@ from etcd_dr.domain.nodes.node_objects import NodeMarks
 from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.worker_tasks import format_names
+from etcd_dr.workflows.kubeadm.access import kubeadm_node
 from etcd_dr.workflows.kubeadm.blueprint import Blueprint
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 
@@ -70,7 +71,7 @@ def _find_unreachable_workers(machine: str, records: ClusterRecords, execution: 
     kubelets = records.worker_kubelets
     webhook_nodes = find_webhook_nodes(records)
     sample = sorted(kubelets, key=lambda name: (name not in webhook_nodes, name))[:_MAX_PROBED_WORKERS]
-    node = execution.kubeadm_node(machine)
+    node = kubeadm_node(execution, machine)
 
     def is_unreachable(name: str) -> bool:
         probe = node.probe_endpoint(*kubelets[name], deadline=execution.limits.node_deadline)

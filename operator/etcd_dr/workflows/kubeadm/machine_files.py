@@ -20,6 +20,7 @@ from etcd_dr.ports.kubeadm import MachineFile
 from etcd_dr.workflows.kubeadm.access import (
     Files,
     as_companions,
+    kubeadm_node,
     read_stored_files,
     shared_files,
     with_files_of_node,
@@ -40,7 +41,7 @@ def read_files_without_donor(step: CheckMachines, execution: RecoveryExecution) 
     selection, shared = shared_files(files)
     check_own_files(step.first_node, [path for path in selection.identity if path in shared], shared, execution)
     path = selection.encryption_config or USUAL_ENCRYPTION_CONFIG
-    node = execution.kubeadm_node(step.first_node)
+    node = kubeadm_node(execution, step.first_node)
     return {**files, **node.read_files([path, *selection.other_manifests], deadline=execution.limits.node_deadline)}
 
 
@@ -103,7 +104,7 @@ def verify_files(
 
 def check_own_files(node: str, paths: Sequence[str], shared: Files, execution: RecoveryExecution) -> None:
     """Check that a machine has no file at `paths` other than the cluster's, because its files are never overwritten."""
-    for path, file in execution.kubeadm_node(node).read_files(paths, deadline=execution.limits.node_deadline).items():
+    for path, file in kubeadm_node(execution, node).read_files(paths, deadline=execution.limits.node_deadline).items():
         if path not in shared or file.body.strip() != shared[path].body.strip():
             raise NodeFault(
                 f"the machine has its own {path}, which is not one of the cluster's files",
@@ -125,7 +126,7 @@ def find_unadapted_files(
     other_hosts = (lost_hosts | source_hosts) - {machine.name, machine.address}
     interfaces = {path: find_interfaces(path, body) for path, body in bodies.items()}
     devices = [f"{_DEVICES}/{name}" for names in interfaces.values() for name in names]
-    node = execution.kubeadm_node(machine.node)
+    node = kubeadm_node(execution, machine.node)
     existing = node.find_existing([*bodies, *devices], deadline=execution.limits.node_deadline)
     problems = []
     for path, body in bodies.items():

@@ -42,6 +42,7 @@ from etcd_dr.workflows.kubeadm.access import (
     call_api,
     checked_facts,
     checked_list,
+    kubeadm_node,
     planned_setup,
     read_live_settings,
     read_node_files,
@@ -75,7 +76,7 @@ def prepare_machine(step: PrepareMachine, execution: RecoveryExecution) -> StepF
 
 
 def make_blank(step: PrepareMachine | JoinControlPlane, execution: RecoveryExecution) -> StepFacts:
-    node = execution.kubeadm_node(step.node)
+    node = kubeadm_node(execution, step.node)
     return {
         "was_set_up": node.make_blank(recovery_id=execution.recovery_id, deadline=execution.limits.copy_deadline(0))
     }
@@ -84,7 +85,7 @@ def make_blank(step: PrepareMachine | JoinControlPlane, execution: RecoveryExecu
 def start_kubelet(step: StartKubelet, execution: RecoveryExecution) -> StepFacts:
     run_kubeadm(execution, step.node, "init", "phase", "kubelet-start", f"--config={CONFIG_FILE}")
     if checked_facts(execution).get("has_etcd_service"):  # A reboot must not start etcd before it has its data.
-        execution.kubeadm_node(step.node).enable_unit(UNIT, deadline=execution.limits.node_deadline)
+        kubeadm_node(execution, step.node).enable_unit(UNIT, deadline=execution.limits.node_deadline)
     return {}
 
 
@@ -159,7 +160,7 @@ def mark_node(step: MarkNode | JoinControlPlane, execution: RecoveryExecution) -
 def join_control_plane(step: JoinControlPlane, execution: RecoveryExecution) -> StepFacts:
     setup = planned_setup(execution)
     machine = setup.machine(step.node)
-    node = execution.kubeadm_node(step.node)
+    node = kubeadm_node(execution, step.node)
     recovery_id = execution.recovery_id
     deadline = execution.limits.node_deadline
     selection, files = shared_files(read_node_files(execution, setup.first_node))
@@ -246,7 +247,7 @@ def _install_files(node: str, files: Files, execution: RecoveryExecution) -> tup
     for path, file in files.items():
         body = adapt_file(path, file.body, machines[node], new_machines=list(machines.values()), lost_hosts=lost_hosts)
         adapted[path] = MachineFile(file.mode, body)
-    return execution.kubeadm_node(node).install_files(
+    return kubeadm_node(execution, node).install_files(
         adapted,
         directories=checked_list(execution, "directories"),
         data_dir=str(checked_facts(execution)["data_dir"]),

@@ -322,20 +322,31 @@ class RecoveryExecution:
     def fencing_node(self, name: str) -> FencingNode:
         node = self.node(name)
         if not isinstance(node, FencingNode):
-            raise _missing_requirement_error(FencingNode)
+            raise missing_requirement_error(FencingNode)
         return node
 
     def kubelet_node(self, name: str) -> KubeletNode:
         node = self.node(name)
         if not isinstance(node, KubeletNode):
-            raise _missing_requirement_error(KubeletNode)
+            raise missing_requirement_error(KubeletNode)
         return node
 
     def kubeadm_node(self, name: str) -> KubeadmNode:
         node = self.node(name)
         if not isinstance(node, KubeadmNode):
-            raise _missing_requirement_error(KubeadmNode)
+            raise missing_requirement_error(KubeadmNode)
         return node
+
+    def read_database(self, node: str, write: Callable[[bytes], object]) -> None:
+        """Stream a member's database file from its node without stopping etcd, and report the progress."""
+        if self.ports.talos is None:
+            self.node(node).read_database(self.context.track_writes(write), deadline=self.limits.copy_deadline())
+            return
+        from etcd_dr.domain.talos.node_state import DATABASE_FILE
+        from etcd_dr.workflows.recovery.source_data import read_talos_file
+
+        with self.talos(node) as talos:
+            read_talos_file(self, talos, DATABASE_FILE, write)
 
     @contextmanager
     def talos(self, name: str) -> Iterator[TalosAdmin]:
@@ -484,6 +495,6 @@ class RecoveryExecution:
         )
 
 
-def _missing_requirement_error(protocol: type) -> AssertionError:
+def missing_requirement_error(protocol: type) -> AssertionError:
     """Return the error for a handler that uses a protocol that `check_platform_supports` has not checked."""
     return AssertionError(f"the step's handler must specify requires={protocol.__name__}")
