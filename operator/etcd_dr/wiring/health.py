@@ -193,6 +193,8 @@ def inspect_unreachable_members(
     from etcd_dr.workflows.nodes.examine import select_unreachable_nodes
 
     if target.talos is not None:
+        from etcd_dr.wiring.talos.health import inspect_talos_nodes
+
         return inspect_talos_nodes(
             target, context, nodes=sorted(endpoints), deadline=deadline, snapshot_facts=None, with_health=False
         )
