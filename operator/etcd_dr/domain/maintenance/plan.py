@@ -27,8 +27,8 @@ from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.findings.rule import comma_separated
 from etcd_dr.domain.maintenance.alarm import SpaceAlarm, find_space_alarm
 from etcd_dr.domain.members.cluster_view import ListedMember, active_alarms
+from etcd_dr.domain.nodes.probes import cautious_defragmentation_seconds
 from etcd_dr.domain.nodes.releases import parse_minor
-from etcd_dr.domain.pods.probes import cautious_defragmentation_seconds
 from etcd_dr.domain.text import format_count, format_size
 from etcd_dr.hints import ShellCommand, hint
 

@@ -23,7 +23,7 @@ from etcd_dr.domain.cluster import format_etcd_id, quorum_size
 from etcd_dr.domain.health.faults import FAULTS, has_only_wal
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.platforms import get_platform
-from etcd_dr.domain.pods.probes import cautious_defragmentation_seconds
+from etcd_dr.domain.nodes.probes import cautious_defragmentation_seconds
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus, cause_label
 from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, Candidate, NodeEffect, Preconditions, RecoveryMethod

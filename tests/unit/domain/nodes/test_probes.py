@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.pods.probes import liveness_seconds, member_liveness_seconds
+from etcd_dr.domain.nodes.probes import liveness_seconds
+from etcd_dr.domain.pods.probes import member_liveness_seconds
 from etcd_dr.domain.pods.statefulset import StatefulSet, StatefulSetReport
 
 LIVEZ = {"httpGet": {"path": "/livez", "port": 8080}}
