@@ -31,9 +31,9 @@ from etcd_dr.ports.files import GatheredFiles
 if TYPE_CHECKING:
     from etcd_dr.adapters.nodes.shell import Shell
 
-_ReadFile = Callable[[str, int], tuple[int, bytes] | None]
+ReadFile = Callable[[str, int], tuple[int, bytes] | None]
 """Returns a file's mode and content, or None if it does not exist. The second argument is the size limit in bytes."""
-_ListFiles = Callable[[Sequence[str]], Sequence[str]]
+ListFiles = Callable[[Sequence[str]], Sequence[str]]
 """Replaces each directory in a list of paths with the files below it."""
 
 _LIST_FILES = """\
@@ -81,7 +81,7 @@ class LocalCompanionSource:
                 continue
             try:
                 name = companion_name(LOCAL, path)
-                mode, body = _read_mode_and_content(path, limit_bytes=remaining_bytes)
+                mode, body = read_mode_and_content(path, limit_bytes=remaining_bytes)
             except (OSError, ValueError) as error:
                 missing[path] = _describe_error(error)
                 continue
@@ -103,10 +103,10 @@ class LocalCompanionSource:
             if not matches:
                 missing[pattern] = "no files match the pattern"
             for path in matches:
-                yield from _walk_files(path, missing) if Path(path).is_dir() else [path]
+                yield from walk_files(path, missing) if Path(path).is_dir() else [path]
 
 
-def _walk_files(directory: str, missing: dict[str, str]) -> Iterator[str]:
+def walk_files(directory: str, missing: dict[str, str]) -> Iterator[str]:
     def record_error(error: OSError) -> None:
         missing[str(error.filename)] = _describe_error(error)
 
@@ -116,7 +116,7 @@ def _walk_files(directory: str, missing: dict[str, str]) -> Iterator[str]:
             yield str(Path(folder) / name)
 
 
-def _read_mode_and_content(path: str, *, limit_bytes: int) -> tuple[int, bytes]:
+def read_mode_and_content(path: str, *, limit_bytes: int) -> tuple[int, bytes]:
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)  # a FIFO must not block
     with os.fdopen(descriptor, "rb") as file:
         file_stat = os.fstat(descriptor)
@@ -147,13 +147,13 @@ class LocalKubeadmSource:
         self._root = str(root).rstrip("/")
 
     def gather(self, *, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
-        collection = _Collection(LOCAL, limits, cancellation)
+        collection = FileCollection(LOCAL, limits, cancellation)
         _add_rebuild_files(collection, list_files=partial(self._list_files, collection), read=self._read)
         if not collection.files and not collection.missing:
             collection.missing[MANIFESTS_DIRECTORY] = "this machine has no static pod manifests"
         return collection.result()
 
-    def _list_files(self, collection: _Collection, paths: Sequence[str]) -> list[str]:
+    def _list_files(self, collection: FileCollection, paths: Sequence[str]) -> list[str]:
         files: list[str] = []
         for path in paths:
             located = self._locate(path)
@@ -161,7 +161,7 @@ class LocalKubeadmSource:
                 files.append(path)
                 continue
             errors: dict[str, str] = {}
-            files += [path + file.removeprefix(located) for file in _walk_files(located, errors)]
+            files += [path + file.removeprefix(located) for file in walk_files(located, errors)]
             collection.missing |= {path + file.removeprefix(located): reason for file, reason in errors.items()}
         return files
 
@@ -170,13 +170,13 @@ class LocalKubeadmSource:
 
     def _read(self, path: str, limit_bytes: int) -> tuple[int, bytes] | None:
         try:
-            return _read_mode_and_content(self._locate(path), limit_bytes=limit_bytes)
+            return read_mode_and_content(self._locate(path), limit_bytes=limit_bytes)
         except FileNotFoundError:
             return None
 
 
 @dataclass(slots=True)
-class _Collection:
+class FileCollection:
     """The files that were collected from one machine, by absolute path."""
 
     origin: str
@@ -185,7 +185,7 @@ class _Collection:
     files: dict[str, CompanionFile] = field(default_factory=dict)
     missing: dict[str, str] = field(default_factory=dict)
 
-    def add(self, path: str, read: _ReadFile, *, is_required: bool = False) -> None:
+    def add(self, path: str, read: ReadFile, *, is_required: bool = False) -> None:
         """Read a file once. Raises NodeUnreachable, and records any other failure."""
         raise_if_cancelled(self.cancellation)
         if path in self.files or path in self.missing:
@@ -215,7 +215,7 @@ class _Collection:
         return GatheredFiles(tuple(self.files.values()), tuple(missing))
 
 
-def _add_rebuild_files(collection: _Collection, *, list_files: _ListFiles, read: _ReadFile) -> None:
+def _add_rebuild_files(collection: FileCollection, *, list_files: ListFiles, read: ReadFile) -> None:
     """Add the static pod manifests, the cluster's identity, the node's settings, and every file that they lead to.
 
     A file that does not exist is not recorded as missing here. The check of the files against the snapshot reports it.
@@ -272,7 +272,7 @@ class NodeCompanionSource:
         )
 
     def _gather_from_node(self, node: Node, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
-        collection = _Collection(node.name, limits, cancellation)
+        collection = FileCollection(node.name, limits, cancellation)
         modes: dict[str, int] = {}
         small_files: dict[str, bytes] = {}
 

@@ -40,6 +40,7 @@ from etcd_dr.workflows.dependencies import ensure_configured
 if TYPE_CHECKING:
     from etcd_dr.adapters.codec.envelope import EnvelopeDecoder, EnvelopeEncoder
     from etcd_dr.adapters.nodes.shell import Shell
+    from etcd_dr.domain.snapshots.keys import AvailableKeys
     from etcd_dr.ports.encryption_at_rest import ConfiguredKeys
     from etcd_dr.ports.keys import KeyClient
     from etcd_dr.ports.programs import EtcdPrograms, MemberHost, Restorer
@@ -171,11 +172,11 @@ class ConfiguredToolset:
     def restorer(self) -> Restorer:
         from etcd_dr.adapters.restorer import EtcdutlRestorer
 
-        return EtcdutlRestorer(self._programs)
+        return EtcdutlRestorer(self.programs)
 
     @cached_property
     def host(self) -> MemberHost:
-        return make_member_host(self._programs, self.context)
+        return make_member_host(self.programs, self.context)
 
     @cached_property
     def companions(self) -> CompanionRequest | None:
@@ -194,7 +195,13 @@ class ConfiguredToolset:
         return ConfiguredLogin(self._target.etcd)
 
     @cached_property
-    def _programs(self) -> EtcdPrograms:
+    def available_keys(self) -> AvailableKeys:
+        from etcd_dr.adapters.identity_files import known_keys
+
+        return known_keys(self._target.encryption)
+
+    @cached_property
+    def programs(self) -> EtcdPrograms:
         return etcd_programs(self._target, self._environ)
 
 

@@ -62,7 +62,10 @@ class PodSpec:
             is_valid = all(isinstance(container, dict) for container in spec["containers"]) and spec["containers"]
         except (yaml.YAMLError, LookupError, TypeError):
             return None
-        return cls(spec, _mapping(pod.get("metadata"))) if is_valid else None
+        if not is_valid:
+            return None
+        metadata = pod.get("metadata")
+        return cls(spec, metadata if isinstance(metadata, dict) else {})
 
     @property
     def container(self) -> Mapping[str, Any]:

@@ -93,7 +93,7 @@ def check_stored_settings(
         return
     try:
         settings = KubeadmSettings.parse(
-            {name: _config_map_data(config_maps, suffix) for name, suffix in SETTINGS_KEYS.items()}
+            {name: config_map_data(config_maps, suffix) for name, suffix in SETTINGS_KEYS.items()}
         )
     except RecoveryError as error:
         yield RebuildProblem(code=RebuildCode.SETTINGS_UNREADABLE, summary=f"{error.message} ({error.subject})")
@@ -226,8 +226,8 @@ def check_authorities(files: RebuildFiles, config_maps: Mapping[bytes, bytes]) -
 
     `config_maps` holds the decrypted values of `CLUSTER_INFO` and `EXTENSION_AUTHENTICATION`, by etcd key.
     """
-    cluster_cas = _cluster_info_cas(_config_map_entry(config_maps, CLUSTER_INFO, "kubeconfig"))
-    proxy_cas = _config_map_entry(config_maps, EXTENSION_AUTHENTICATION, "requestheader-client-ca-file").encode()
+    cluster_cas = cluster_info_cas(config_map_entry(config_maps, CLUSTER_INFO, "kubeconfig"))
+    proxy_cas = config_map_entry(config_maps, EXTENSION_AUTHENTICATION, "requestheader-client-ca-file").encode()
     comparisons = (
         ("ca.crt", cluster_cas, "kube-public/cluster-info"),
         ("front-proxy-ca.crt", proxy_cas, "kube-system/extension-apiserver-authentication"),
@@ -258,11 +258,11 @@ def check_authorities(files: RebuildFiles, config_maps: Mapping[bytes, bytes]) -
 def published_authorities(config_maps: Mapping[bytes, bytes]) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return the key fingerprints of the cluster's CAs and of the front proxy's CAs. Talos has no `cluster-info`."""
     cluster_cas = (
-        _config_map_entry(config_maps, ROOT_CA, "ca.crt").encode()
-        or _cluster_info_cas(_config_map_entry(config_maps, CLUSTER_INFO, "kubeconfig"))
-        or _config_map_entry(config_maps, EXTENSION_AUTHENTICATION, "client-ca-file").encode()
+        config_map_entry(config_maps, ROOT_CA, "ca.crt").encode()
+        or cluster_info_cas(config_map_entry(config_maps, CLUSTER_INFO, "kubeconfig"))
+        or config_map_entry(config_maps, EXTENSION_AUTHENTICATION, "client-ca-file").encode()
     )
-    proxy_cas = _config_map_entry(config_maps, EXTENSION_AUTHENTICATION, "requestheader-client-ca-file").encode()
+    proxy_cas = config_map_entry(config_maps, EXTENSION_AUTHENTICATION, "requestheader-client-ca-file").encode()
     return _key_fingerprints(cluster_cas), _key_fingerprints(proxy_cas)
 
 
@@ -270,13 +270,13 @@ def _key_fingerprints(pem: bytes) -> tuple[str, ...]:
     return tuple(sorted({block.key for block in fingerprint_pem(pem)}))
 
 
-def _config_map_entry(config_maps: Mapping[bytes, bytes], suffix: bytes, entry: str) -> str:
+def config_map_entry(config_maps: Mapping[bytes, bytes], suffix: bytes, entry: str) -> str:
     # If several clusters share etcd, it is unknown which one the files belong to.
     is_unique = sum(key.endswith(suffix) for key in config_maps) == 1
-    return _config_map_data(config_maps, suffix).get(entry, "") if is_unique else ""
+    return config_map_data(config_maps, suffix).get(entry, "") if is_unique else ""
 
 
-def _config_map_data(config_maps: Mapping[bytes, bytes], suffix: bytes) -> Mapping[str, str]:
+def config_map_data(config_maps: Mapping[bytes, bytes], suffix: bytes) -> Mapping[str, str]:
     """Return the entries of the last readable ConfigMap whose key ends with `suffix`."""
     matches = [read_object(key, value) for key, value in config_maps.items() if key.endswith(suffix)]
     stored = next(filter(None, reversed(matches)), None)
@@ -286,7 +286,7 @@ def _config_map_data(config_maps: Mapping[bytes, bytes], suffix: bytes) -> Mappi
         return {}
 
 
-def _cluster_info_cas(kubeconfig: str) -> bytes:
+def cluster_info_cas(kubeconfig: str) -> bytes:
     try:
         clusters = load_yaml(kubeconfig)["clusters"]
         return b"\n".join(b64decode(entry["cluster"]["certificate-authority-data"]) for entry in clusters)
