@@ -7,7 +7,7 @@ import yaml
 
 from etcd_dr.config.load import parse_config
 from etcd_dr.domain.kubeadm.kubelet_settings import KUBELET_FILES
-from etcd_dr.domain.snapshots.pod_access import PERMISSION_HINT
+from etcd_dr.domain.kubeadm.pod_access import PERMISSION_HINT
 from etcd_dr.hints import hint_commands
 from real.helm_chart import RECOMMENDED, Chart, Overrides
 

@@ -26,8 +26,8 @@ from etcd_dr.ports.kubeadm import MachineFile
 from etcd_dr.workflows.kubeadm.access import as_companions, shared_files
 from etcd_dr.workflows.kubeadm.cluster_reader import ClusterReader
 from etcd_dr.workflows.kubeadm.kms_check import check_kms_plugins
+from etcd_dr.workflows.kubeadm.reprovision_check import check_rebuild_files
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
-from etcd_dr.workflows.snapshots.rebuild_check import check_rebuild_files
 from fakes.context import fake_context
 from real.kubeadm.machines import wait_for
 from real.peers.kms_plugin import build_plugin, encryption_config

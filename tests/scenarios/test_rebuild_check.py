@@ -25,13 +25,13 @@ from builders.kubeadm_files import (
 from builders.upgrade import NEW, OLD, cluster_objects
 from etcd_dr.adapters.kubernetes.encryption import read_keys
 from etcd_dr.domain.kubeadm import machine_requirements as machine_checks
+from etcd_dr.domain.kubeadm.reprovision_files import select_rebuild_files
 from etcd_dr.domain.kubeadm.settings import KubeadmSettings
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.protobuf import encode_field
 from etcd_dr.domain.readiness.rebuild import RebuildAnswer, evaluate_rebuild
 from etcd_dr.domain.snapshots.companions import CompanionLimits
 from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
-from etcd_dr.domain.snapshots.rebuild_files import select_rebuild_files
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.errors import CheckFailed, RecoveryError, UsageError
@@ -42,9 +42,9 @@ from etcd_dr.ports.kubeadm import MachineFile
 from etcd_dr.workflows.companions import CompanionRequest, choose_replacement_files
 from etcd_dr.workflows.kubeadm.kms_check import KmsResult
 from etcd_dr.workflows.kubeadm.machine_files import verify_files
+from etcd_dr.workflows.kubeadm.reprovision_check import check_rebuild_files
 from etcd_dr.workflows.recovery.session import RecoverySession
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
-from etcd_dr.workflows.snapshots.rebuild_check import check_rebuild_files
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from etcd_dr.workflows.snapshots.verify import verify_snapshot
 from fakes.context import fake_context

@@ -17,11 +17,11 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from etcd_dr.adapters.node_mounts import locate_node_path
 from etcd_dr.concurrency import run_all
+from etcd_dr.domain.kubeadm.reprovision_files import KUBEADM_MANIFESTS, find_needed_paths
+from etcd_dr.domain.nodes.kubernetes_paths import MANIFESTS_DIRECTORY
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, CompanionLimits, companion_name, permission_bits
 from etcd_dr.domain.snapshots.manifest import MissingCompanion
-from etcd_dr.domain.snapshots.rebuild_files import KUBEADM_MANIFESTS, MANIFESTS_DIRECTORY, find_needed_paths
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import ConfigError, NodeError, NodeUnreachable
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
@@ -134,45 +134,6 @@ def _describe_error(error: OSError | ValueError) -> str:
     if isinstance(error, OSError) and error.strerror:
         return error.strerror
     return str(error)
-
-
-class LocalKubeadmSource:
-    """A `CompanionSource` that reads the files for a rebuild from this machine, which is a kubeadm node.
-
-    It omits the node's own certificates and kubeconfigs, because a recovery cannot tell which node they belong to.
-    `root` is the directory that contains the node's file system.
-    """
-
-    def __init__(self, root: Path = Path("/")) -> None:
-        self._root = str(root).rstrip("/")
-
-    def gather(self, *, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
-        collection = FileCollection(LOCAL, limits, cancellation)
-        _add_rebuild_files(collection, list_files=partial(self._list_files, collection), read=self._read)
-        if not collection.files and not collection.missing:
-            collection.missing[MANIFESTS_DIRECTORY] = "this machine has no static pod manifests"
-        return collection.result()
-
-    def _list_files(self, collection: FileCollection, paths: Sequence[str]) -> list[str]:
-        files: list[str] = []
-        for path in paths:
-            located = self._locate(path)
-            if not os.path.isdir(located):  # noqa: PTH112 - never raises
-                files.append(path)
-                continue
-            errors: dict[str, str] = {}
-            files += [path + file.removeprefix(located) for file in walk_files(located, errors)]
-            collection.missing |= {path + file.removeprefix(located): reason for file, reason in errors.items()}
-        return files
-
-    def _locate(self, path: str) -> str:
-        return locate_node_path(f"{self._root}{path}")
-
-    def _read(self, path: str, limit_bytes: int) -> tuple[int, bytes] | None:
-        try:
-            return read_mode_and_content(self._locate(path), limit_bytes=limit_bytes)
-        except FileNotFoundError:
-            return None
 
 
 @dataclass(slots=True)

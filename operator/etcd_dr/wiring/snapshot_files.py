@@ -68,7 +68,8 @@ def with_kubeadm_files(target: Target, context: Context) -> Target:
 
 def _has_kubeadm_node(target: Target, context: Context) -> bool:
     """Return whether etcd is a static pod in kubeadm's directory, or a service next to kubeadm's API server."""
-    from etcd_dr.domain.snapshots.rebuild_files import API_SERVER_MANIFEST, MANIFESTS_DIRECTORY
+    from etcd_dr.domain.kubeadm.reprovision_files import API_SERVER_MANIFEST
+    from etcd_dr.domain.nodes.kubernetes_paths import MANIFESTS_DIRECTORY
 
     def has_api_server(node: Node) -> bool:
         try:

@@ -18,7 +18,7 @@ from etcd_dr.adapters.context import CancellablePause, configure_allocator
 from etcd_dr.config.connections import ControlPlaneSection, EtcdSection
 from etcd_dr.config.model import CompressionSection, EncryptionSection, ToolsSection
 from etcd_dr.config.target import Target
-from etcd_dr.domain.snapshots.companions import KUBEADM_FILES
+from etcd_dr.domain.kubeadm.file_rules import KUBEADM_FILES
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.errors import ConfigError, FileUnreadable
 from etcd_dr.ports.codec import Decoder, Encoder
@@ -240,7 +240,8 @@ def _companion_request(target: Target, context: Context) -> CompanionRequest | N
     keeps_machine_configs = target.talos is not None and target.talos.machine_configs
     if not section.is_enabled and not keeps_machine_configs:
         return None
-    from etcd_dr.adapters.companions import LocalCompanionSource, LocalKubeadmSource, NodeCompanionSource
+    from etcd_dr.adapters.companions import LocalCompanionSource, NodeCompanionSource
+    from etcd_dr.adapters.kubeadm.file_collection import LocalKubeadmSource
     from etcd_dr.workflows.companions import CompanionRequest
 
     sources: list[CompanionSource] = [LocalCompanionSource(section.files)] if section.files else []

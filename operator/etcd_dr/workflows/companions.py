@@ -20,9 +20,10 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.config.cluster import ControlPlaneFilesSection
 from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.kubeadm.etcd_service import UNIT_FILE
 from etcd_dr.domain.kubeadm.kubelet_settings import KUBELET_FILES
+from etcd_dr.domain.kubeadm.reprovision_files import select_rebuild_files
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.nodes.etcd_service import UNIT_FILE
 from etcd_dr.domain.nodes.keys import fingerprint_node_files
 from etcd_dr.domain.snapshots.companions import (
     CompanionFile,
@@ -34,7 +35,6 @@ from etcd_dr.domain.snapshots.companions import (
     unpack,
 )
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts, MissingCompanion
-from etcd_dr.domain.snapshots.rebuild_files import select_rebuild_files
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.errors import (

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from builders.kubeadm_files import API_SERVER, MANIFESTS, PKI, api_server, kubeadm_node, static_pod
-from etcd_dr.adapters.companions import LocalKubeadmSource
 from etcd_dr.adapters.context import CancellationSwitch
+from etcd_dr.adapters.kubeadm.file_collection import LocalKubeadmSource
+from etcd_dr.domain.kubeadm.reprovision_files import KUBEADM_MANIFESTS
 from etcd_dr.domain.snapshots.companions import CompanionLimits
 from etcd_dr.domain.snapshots.file_coverage import IDENTITY_FILES
-from etcd_dr.domain.snapshots.rebuild_files import KUBEADM_MANIFESTS
 from etcd_dr.ports.files import GatheredFiles
 
 BASICS = {*KUBEADM_MANIFESTS, *(f"{PKI}/{name}" for name in IDENTITY_FILES)}

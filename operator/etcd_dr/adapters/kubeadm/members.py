@@ -25,9 +25,9 @@ from etcd_dr.adapters.node_mounts import locate_node_path, node_files_root
 from etcd_dr.concurrency import run_all, start_task
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.cluster import Member
+from etcd_dr.domain.kubeadm.pod_access import PERMISSION_HINT, mount_hint
 from etcd_dr.domain.members.urls import is_loopback
-from etcd_dr.domain.snapshots.pod_access import PERMISSION_HINT, mount_hint
-from etcd_dr.domain.snapshots.rebuild_files import DEFAULT_CERTIFICATES_DIRECTORY, MANIFESTS_DIRECTORY
+from etcd_dr.domain.nodes.kubernetes_paths import DEFAULT_CERTIFICATES_DIRECTORY, MANIFESTS_DIRECTORY
 from etcd_dr.domain.snapshots.static_pod_files import Container, parse_static_pod
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.errors import ConfigError

@@ -13,8 +13,9 @@ from etcd_dr.adapters.nodes.inspection import parse_version_output
 from etcd_dr.adapters.nodes.node import ServiceT, ShellNode
 from etcd_dr.adapters.nodes.scripts import EXIT_CONFLICT, EXIT_NOT_FOUND
 from etcd_dr.adapters.nodes.shell import NodeSession
+from etcd_dr.domain.kubeadm.reprovision_files import KUBEADM_MANIFESTS
 from etcd_dr.domain.nodes.kms import DataKeys, KmsProvider, WrappedKey
-from etcd_dr.domain.snapshots.rebuild_files import KUBEADM_MANIFESTS, KUBERNETES_DIRECTORY, MANIFESTS_DIRECTORY
+from etcd_dr.domain.nodes.kubernetes_paths import KUBERNETES_DIRECTORY, MANIFESTS_DIRECTORY
 from etcd_dr.domain.text import collapse_whitespace, escape_unprintable, format_size
 from etcd_dr.errors import NodeFault
 from etcd_dr.hints import hint

@@ -52,7 +52,7 @@ from etcd_dr.adapters.systemd.startup import (
     read_startup,
 )
 from etcd_dr.config.connections import ControlPlaneSection, NodeSection, StaticPodSection, SystemdSection
-from etcd_dr.domain.nodes import etcd_service
+from etcd_dr.domain.kubeadm import etcd_service
 from etcd_dr.domain.nodes.api_server_setup import ApiServerSetup
 from etcd_dr.domain.nodes.etcd import LaunchConfig, raise_if_forces_new_cluster
 from etcd_dr.domain.nodes.report import NodeReport

@@ -311,7 +311,7 @@ def _save_disaster_copy(
 ) -> _SaveResult:
     # Imported here, so that a regular save does not load the decoders for external backups.
     from etcd_dr.workflows.external_backups.import_file import ImportRequest, import_file
-    from etcd_dr.workflows.snapshots.disaster_copy import open_best_copy
+    from etcd_dr.workflows.talos.disaster_copy import open_best_copy
 
     access = destination.access
     context = access.context

@@ -15,7 +15,7 @@ import yaml
 
 from etcd_dr.domain.kubeadm.settings import mentions_host
 from etcd_dr.domain.kubeadm.steps import KubeadmMachine
-from etcd_dr.domain.snapshots.rebuild_files import KUBERNETES_DIRECTORY, MANIFESTS_DIRECTORY
+from etcd_dr.domain.nodes.kubernetes_paths import KUBERNETES_DIRECTORY, MANIFESTS_DIRECTORY
 from etcd_dr.domain.snapshots.static_pod_files import parse_static_pod
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.domain.yaml_loader import load_documents

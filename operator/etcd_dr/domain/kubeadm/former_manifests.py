@@ -21,15 +21,15 @@ from typing import Any
 
 import yaml
 
-from etcd_dr.domain.kubeadm.manifest_edits import PodSpec
 from etcd_dr.domain.kubeadm.settings import replace_address
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.installation import Installation
+from etcd_dr.domain.nodes.kubernetes_paths import CONTROL_PLANE_COMPONENTS
+from etcd_dr.domain.nodes.pod_spec import PodSpec
 from etcd_dr.domain.objects.components import ClusterComponents
 from etcd_dr.domain.objects.pod_spec import with_stored_fields
 from etcd_dr.domain.recovery.plan import API_SERVER
 from etcd_dr.domain.recovery.restored_control_plane import ETCD, RestoredControlPlane
-from etcd_dr.domain.snapshots.rebuild_files import KUBEADM_COMPONENTS
 from etcd_dr.domain.snapshots.static_pod_files import is_below
 from etcd_dr.domain.yaml_loader import load_yaml
 from etcd_dr.errors import NothingPossible
@@ -72,7 +72,7 @@ def choose_manifests(
     """Return a manifest for each of the node's `paths`. Raises NothingPossible if one is not available."""
     current = {path: installation.files.get(path, b"") for path in paths}
     pods = {path: pod for path, body in current.items() if (pod := PodSpec.parse(body)) is not None}
-    if unusable := [path for path in paths if path not in pods or pods[path].program not in KUBEADM_COMPONENTS]:
+    if unusable := [path for path in paths if path not in pods or pods[path].program not in CONTROL_PLANE_COMPONENTS]:
         raise NothingPossible(f"{unusable[0]} on {node} is invalid, or does not start its component directly")
     chosen = {path: FormerManifest(body) for path, body in current.items()}
     address = advertised_address(current)

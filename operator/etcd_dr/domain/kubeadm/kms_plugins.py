@@ -9,9 +9,9 @@ from dataclasses import replace
 from typing import Any
 
 from etcd_dr.domain.kubeadm.copied_files import find_mount_points
-from etcd_dr.domain.kubeadm.manifest_edits import PodSpec
+from etcd_dr.domain.kubeadm.reprovision_files import API_SERVER_MANIFEST, RebuildFiles
 from etcd_dr.domain.nodes.kms import TRIAL_DIRECTORY, TRIAL_NAMESPACE, KmsProvider, PluginPod
-from etcd_dr.domain.snapshots.rebuild_files import API_SERVER_MANIFEST, RebuildFiles
+from etcd_dr.domain.nodes.pod_spec import PodSpec
 from etcd_dr.domain.snapshots.static_pod_files import StaticPod, find_references, is_below, parse_static_pod
 
 _COMMON_DIRECTORIES = ("/", "/etc", "/etc/kubernetes", "/run", "/tmp", "/var", "/var/lib")  # noqa: S108

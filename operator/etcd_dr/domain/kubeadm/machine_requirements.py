@@ -1,6 +1,6 @@
 """The rules that decide whether kubeadm can set up a blank machine. Each raises RecoveryError or NodeFault.
 
-A rule that needs only the snapshot belongs in domain/snapshots/rebuild_check.py, so that readiness applies it too.
+A rule that needs only the snapshot belongs in domain/kubeadm/reprovision_check.py, so that readiness applies it too.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ import re
 from collections.abc import Iterable, Sequence
 
 from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.kubeadm import reprovision_check as rebuild_check
+from etcd_dr.domain.kubeadm.reprovision_files import RebuildFiles
 from etcd_dr.domain.kubeadm.settings import KubeadmSettings, endpoint_host
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.nodes.node_objects import NodeObject, find_node, find_old_nodes
-from etcd_dr.domain.snapshots import rebuild_check
 from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
-from etcd_dr.domain.snapshots.rebuild_files import RebuildFiles
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.errors import NodeFault, RecoveryError
 

@@ -16,12 +16,12 @@ from urllib.parse import urlsplit
 import yaml
 from pydantic import BaseModel, ConfigDict
 
+from etcd_dr.domain.nodes.api_endpoint import API_PORT
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.domain.yaml_loader import load_yaml
-from etcd_dr.errors import RecoveryError, UsageError
+from etcd_dr.errors import RecoveryError
 
 DEFAULT_DATA_DIRECTORY = "/var/lib/etcd"
-API_PORT = 6443
 PATCHES_DIRECTORY = "patches"
 DISCOVERY_FILE = "discovery.conf"
 
@@ -51,7 +51,6 @@ _TOLERATED_CHECKS = (
     "FileContent--proc-sys-net-bridge-bridge-nf-call-iptables",
 )
 _EXTERNAL_ETCD_CHECKS = ("ExternalEtcdVersion", "ExternalEtcdClientCertificates")  # They run before etcd is set up.
-_ENDPOINT = re.compile(r"(?:https://)?(?P<host>[A-Za-z0-9.-]{1,253}|\[[0-9A-Fa-f:.]+\])(?::(?P<port>\d{1,5}))?/?")
 
 
 def peer_url(address: str) -> str:
@@ -60,19 +59,6 @@ def peer_url(address: str) -> str:
 
 def client_url(address: str) -> str:
     return f"https://{join_host_port(address, 2379)}"
-
-
-def parse_api_endpoint(text: str) -> str:
-    """Return the value of `--control-plane-endpoint` as `HOST:PORT`. Raises UsageError."""
-    match = _ENDPOINT.fullmatch(text.strip())
-    port = int(match["port"] or API_PORT) if match else 0
-    if match is None or not 0 < port < 65536:
-        raise UsageError(
-            "invalid control-plane endpoint",
-            subject=f"--control-plane-endpoint {text[:80]}",
-            next_step="Specify HOST or HOST:PORT, such as api.example.com:6443. Enclose an IPv6 address in brackets.",
-        )
-    return f"{match['host'].lower()}:{port}"
 
 
 def endpoint_host(endpoint: str) -> str:

@@ -12,11 +12,11 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from etcd_dr.domain.findings import Finding, Severity, worst_first, worst_severity
+from etcd_dr.domain.kubeadm.pod_access import mount_hint
 from etcd_dr.domain.nodes.expectations import RebuildProblem
 from etcd_dr.domain.snapshots.file_coverage import FileCoverage, machine_config_host
 from etcd_dr.domain.snapshots.file_sources import describe_node_changes, describe_secret_changes, find_files_snapshot
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts
-from etcd_dr.domain.snapshots.pod_access import mount_hint
 from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.static_pod_files import is_below

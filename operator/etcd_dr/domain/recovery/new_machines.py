@@ -6,9 +6,9 @@ be empty, and its name has to be free. `kubeadm_steps.py` plans the setup of mac
 
 from __future__ import annotations
 
+from etcd_dr.domain.nodes.kubernetes_paths import DEFAULT_CERTIFICATES_DIRECTORY
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.snapshots.file_coverage import missing_identity_files
-from etcd_dr.domain.snapshots.rebuild_files import DEFAULT_CERTIFICATES_DIRECTORY
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.talos import new_machines as talos_machines
 from etcd_dr.hints import combine_problems, hint

@@ -17,12 +17,12 @@ from etcd_dr.domain.kubernetes_version import (
     sorted_versions,
 )
 from etcd_dr.domain.nodes.installation import Installation
+from etcd_dr.domain.nodes.kubernetes_paths import CONTROL_PLANE_COMPONENTS
 from etcd_dr.domain.nodes.report import PodManifest
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.plan import API_SERVER, Plan
 from etcd_dr.domain.recovery.restored_control_plane import ETCD, RestoredControlPlane
-from etcd_dr.domain.snapshots.rebuild_files import KUBEADM_COMPONENTS
 from etcd_dr.domain.talos.steps import TalosConfigStep
 
 RunningVersions = Mapping[str, Mapping[str, str]]
@@ -101,7 +101,7 @@ def controlled_pods(plan: Plan, assessment: Assessment) -> dict[str, dict[str, P
             continue
         for pod in report.manifests.value or ():
             is_stopped = pod.file in report.controlled_manifests and pod.is_etcd == isinstance(step, steps.StopEtcd)
-            if is_stopped and _component(pod) in KUBEADM_COMPONENTS:
+            if is_stopped and _component(pod) in CONTROL_PLANE_COMPONENTS:
                 pods.setdefault(step.node, {})[f"{report.manifests_dir}/{pod.file}"] = pod
     return pods
 
@@ -114,4 +114,4 @@ def pod_versions(pods: Mapping[str, Mapping[str, PodManifest]]) -> RunningVersio
 
 
 def _component(pod: PodManifest) -> str:
-    return pod.program if pod.program in KUBEADM_COMPONENTS else pod.pod
+    return pod.program if pod.program in CONTROL_PLANE_COMPONENTS else pod.pod

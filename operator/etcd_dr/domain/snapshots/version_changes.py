@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import pairwise
 
-from etcd_dr.domain.kubeadm.manifest_edits import PodSpec
 from etcd_dr.domain.kubernetes_version import are_same_versions, minor_release, minor_releases, sorted_versions
 from etcd_dr.domain.nodes.expectations import Expectations
+from etcd_dr.domain.nodes.pod_spec import PodSpec
 from etcd_dr.domain.snapshots.companions import CompanionFile
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.summary import SnapshotSummary

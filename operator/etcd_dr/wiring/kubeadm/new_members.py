@@ -7,12 +7,12 @@ from typing import Any
 
 from etcd_dr.adapters.connections import DeferredFile
 from etcd_dr.config.target import Target
+from etcd_dr.domain.kubeadm.etcd_service import UNIT_FILE, SystemdEtcd
+from etcd_dr.domain.kubeadm.reprovision_files import ETCD_MANIFEST, find_needed_paths
 from etcd_dr.domain.kubeadm.steps import PrepareMachine
 from etcd_dr.domain.members.urls import url_host_port
-from etcd_dr.domain.nodes.etcd_service import UNIT_FILE, SystemdEtcd
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import AwaitCluster
-from etcd_dr.domain.snapshots.rebuild_files import ETCD_MANIFEST, find_needed_paths
 from etcd_dr.errors import ConfigError
 from etcd_dr.ports.control_plane import ControlPlane, Node
 from etcd_dr.ports.kubeadm import KubeadmNode

@@ -9,13 +9,13 @@ from typing import TypeVar
 
 from etcd_dr.domain.kubeadm.kubelet_patch import fit_overrides
 from etcd_dr.domain.kubeadm.kubelet_settings import CRICTL_CONFIG, KubeletSettings, MachineKubelet
+from etcd_dr.domain.kubeadm.reprovision_files import RebuildFiles, find_needed_paths, select_rebuild_files
 from etcd_dr.domain.kubeadm.serving_certificates import SIGNING_REQUESTS, find_waiting_kubelets
 from etcd_dr.domain.kubeadm.settings import SETTINGS_CONFIG_MAPS, KubeadmSettings, NodeRegistration
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, parse_name
-from etcd_dr.domain.snapshots.rebuild_files import RebuildFiles, find_needed_paths, select_rebuild_files
 from etcd_dr.errors import KubernetesError, NodeUnreachable, SnapshotNotFound
 from etcd_dr.ports.kubeadm import KubeadmNode, MachineFile
 from etcd_dr.ports.kubernetes import ApiServer, ClusterObjects

@@ -23,6 +23,12 @@ from etcd_dr.domain.kubeadm.copied_files import find_mount_points, is_haproxy_co
 from etcd_dr.domain.kubeadm.kubelet_settings import KubeletSettings, MachineKubelet
 from etcd_dr.domain.kubeadm.machine_findings import describe_machines
 from etcd_dr.domain.kubeadm.manifest_edits import ManifestEdits, api_server_address, find_edits, with_signing_key
+from etcd_dr.domain.kubeadm.reprovision_files import (
+    API_SERVER_MANIFEST,
+    CONTROLLER_MANAGER_MANIFEST,
+    ETCD_MANIFEST,
+    KUBEADM_MANIFESTS,
+)
 from etcd_dr.domain.kubeadm.settings import (
     PATCHES_DIRECTORY,
     KubeadmSettings,
@@ -30,16 +36,9 @@ from etcd_dr.domain.kubeadm.settings import (
     endpoint_host,
 )
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
+from etcd_dr.domain.nodes.kubernetes_paths import CONTROL_PLANE_COMPONENTS, MANIFESTS_DIRECTORY
 from etcd_dr.domain.nodes.node_objects import NodeObject, find_old_nodes
 from etcd_dr.domain.recovery.journal import StepFacts
-from etcd_dr.domain.snapshots.rebuild_files import (
-    API_SERVER_MANIFEST,
-    CONTROLLER_MANAGER_MANIFEST,
-    ETCD_MANIFEST,
-    KUBEADM_COMPONENTS,
-    KUBEADM_MANIFESTS,
-    MANIFESTS_DIRECTORY,
-)
 from etcd_dr.errors import NodeFault
 from etcd_dr.hints import hint
 from etcd_dr.workflows.kubeadm.access import (
@@ -293,7 +292,7 @@ def _save_patches(
         component: find_edits(
             old_manifests[path], generated[path], old_address=blueprint.old_address, new_address=machine.address
         )
-        for component, path in zip(KUBEADM_COMPONENTS, KUBEADM_MANIFESTS, strict=True)
+        for component, path in zip(CONTROL_PLANE_COMPONENTS, KUBEADM_MANIFESTS, strict=True)
         if path in old_manifests
     }
     patches = {

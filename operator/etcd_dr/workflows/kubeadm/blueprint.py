@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from etcd_dr.domain.kubeadm.etcd_service import SystemdEtcd
 from etcd_dr.domain.kubeadm.kubelet_settings import KubeletSettings
 from etcd_dr.domain.kubeadm.settings import (
     KubeadmSettings,
 )
 from etcd_dr.domain.kubeadm.steps import CheckMachines
-from etcd_dr.domain.nodes.etcd_service import SystemdEtcd
 from etcd_dr.domain.nodes.node_objects import NodeObject
 
 

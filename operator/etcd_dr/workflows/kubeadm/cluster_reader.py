@@ -10,11 +10,11 @@ from pathlib import Path
 from etcd_dr import boltdb
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.kubeadm.cluster_records import COLLECTIONS, ClusterRecords
+from etcd_dr.domain.kubeadm.reprovision_check import SETTINGS_KEYS
+from etcd_dr.domain.kubeadm.reprovision_files import RebuildFiles
 from etcd_dr.domain.kubeadm.settings import KubeadmSettings
 from etcd_dr.domain.objects.body import ObjectField
 from etcd_dr.domain.objects.stored import StoredObject, read_object
-from etcd_dr.domain.snapshots.rebuild_check import SETTINGS_KEYS
-from etcd_dr.domain.snapshots.rebuild_files import RebuildFiles
 from etcd_dr.errors import ConfigError, RecoveryError
 from etcd_dr.ports.kubernetes import ClusterObjects
 from etcd_dr.workflows.kubeadm.access import call_api, planned_setup, read_live_settings

@@ -11,6 +11,7 @@ from collections.abc import Collection
 
 from etcd_dr.domain.kubeadm.endpoint_references import SEARCHED_COLLECTIONS, EndpointChange
 from etcd_dr.domain.kubeadm.manifest_edits import api_server_address
+from etcd_dr.domain.kubeadm.reprovision_files import API_SERVER_MANIFEST
 from etcd_dr.domain.kubeadm.settings import (
     CLUSTER_INFO,
     KUBE_PROXY,
@@ -22,9 +23,9 @@ from etcd_dr.domain.kubeadm.settings import (
 )
 from etcd_dr.domain.kubeadm.steps import CheckMachines, UpdateEndpoint
 from etcd_dr.domain.nodes.keys import certificate_hosts
+from etcd_dr.domain.nodes.kubernetes_paths import KUBERNETES_DIRECTORY
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.worker_tasks import names_in
-from etcd_dr.domain.snapshots.rebuild_files import API_SERVER_MANIFEST, KUBERNETES_DIRECTORY
 from etcd_dr.errors import KubernetesError, NodeFault
 from etcd_dr.ports.kubernetes import ClusterObjects
 from etcd_dr.workflows.kubeadm.access import (

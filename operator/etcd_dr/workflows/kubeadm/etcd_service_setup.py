@@ -11,9 +11,9 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from etcd_dr.domain.cluster import Member, format_etcd_id
+from etcd_dr.domain.kubeadm.etcd_service import UNIT, KeyPairPaths, SystemdEtcd
 from etcd_dr.domain.kubeadm.settings import peer_url
 from etcd_dr.domain.kubeadm.steps import JoinControlPlane
-from etcd_dr.domain.nodes.etcd_service import UNIT, KeyPairPaths, SystemdEtcd
 from etcd_dr.domain.recovery import steps
 from etcd_dr.errors import RecoveryError
 from etcd_dr.ports.kubeadm import MachineFile

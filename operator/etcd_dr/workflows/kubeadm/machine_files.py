@@ -8,13 +8,13 @@ from pathlib import Path
 from etcd_dr.domain.kubeadm.copied_files import find_interfaces, find_named_hosts
 from etcd_dr.domain.kubeadm.hardening import describe_external_ca
 from etcd_dr.domain.kubeadm.manifest_edits import with_encryption_config
-from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
-from etcd_dr.domain.recovery.node_checks import with_override
-from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
-from etcd_dr.domain.snapshots.rebuild_files import (
+from etcd_dr.domain.kubeadm.reprovision_files import (
     API_SERVER_MANIFEST,
     KUBEADM_MANIFESTS,
 )
+from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
+from etcd_dr.domain.recovery.node_checks import with_override
+from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
 from etcd_dr.errors import NodeFault, RecoveryError
 from etcd_dr.ports.kubeadm import MachineFile
 from etcd_dr.workflows.kubeadm.access import (
@@ -26,9 +26,9 @@ from etcd_dr.workflows.kubeadm.access import (
     with_files_of_node,
 )
 from etcd_dr.workflows.kubeadm.kms_check import KmsResult
+from etcd_dr.workflows.kubeadm.reprovision_check import check_rebuild_files
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.snapshots.rebuild_check import check_rebuild_files
 
 _DEVICES = "/sys/class/net"
 USUAL_ENCRYPTION_CONFIG = "/etc/kubernetes/enc/enc.yaml"

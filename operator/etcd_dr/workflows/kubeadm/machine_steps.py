@@ -12,6 +12,7 @@ import re
 from contextlib import suppress
 
 from etcd_dr.domain.kubeadm.copied_files import adapt_file
+from etcd_dr.domain.kubeadm.etcd_service import UNIT
 from etcd_dr.domain.kubeadm.settings import (
     DISCOVERY_FILE,
     KUBEADM_CONFIG,
@@ -28,7 +29,6 @@ from etcd_dr.domain.kubeadm.steps import (
     RecordNodes,
     StartKubelet,
 )
-from etcd_dr.domain.nodes.etcd_service import UNIT
 from etcd_dr.domain.nodes.node_objects import MachineName, NodeMarks, find_node, find_old_nodes
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.errors import NodeError, NodeFault

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from etcd_dr.domain.kubeadm.settings import parse_api_endpoint
+from etcd_dr.domain.nodes.api_endpoint import parse_api_endpoint
 from etcd_dr.domain.recovery.assessment import UserDeclaration
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.method_choice import RecoveryChoice

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from etcd_dr import boltdb
 from etcd_dr.domain.database import KeyVersion
+from etcd_dr.domain.kubeadm.reprovision_check import SETTINGS_KEYS
 from etcd_dr.domain.nodes.expectations import ControlPlaneFacts
 from etcd_dr.domain.nodes.kms import KMS_PREFIX
 from etcd_dr.domain.objects.components import API_SERVER_KEYS, CONTROL_PLANE_ROLE, NODE_KEYS
@@ -17,7 +18,6 @@ from etcd_dr.domain.snapshots.rebuild_check import (
     CLUSTER_INFO,
     EXTENSION_AUTHENTICATION,
     ROOT_CA,
-    SETTINGS_KEYS,
     published_authorities,
 )
 from etcd_dr.ports.context import Context

@@ -1,7 +1,7 @@
 """Verifies a snapshot's control-plane files against its database, for a rebuild on blank machines.
 
 The check runs when a snapshot is taken, because the operator has no key to decrypt the files later. Verifications and
-drills repeat it with the stored files. The rules are in `domain/snapshots/rebuild_check.py`.
+drills repeat it with the stored files. The rules are in `domain/kubeadm/reprovision_check.py`.
 """
 
 from __future__ import annotations
@@ -11,24 +11,22 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
+from etcd_dr.domain.kubeadm.reprovision_check import (
+    check_authorities,
+    check_completeness,
+    check_encryption,
+    check_key_pairs,
+    check_stored_settings,
+)
+from etcd_dr.domain.kubeadm.reprovision_files import select_rebuild_files
 from etcd_dr.domain.nodes.expectations import Expectations, RebuildProblem
 from etcd_dr.domain.snapshots.companions import CompanionFile
 from etcd_dr.domain.snapshots.file_coverage import FileCoverage, machine_config_host
 from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
-from etcd_dr.domain.snapshots.rebuild_check import (
-    RebuildCode,
-    check_authorities,
-    check_completeness,
-    check_encryption,
-    check_key_pairs,
-    check_kms,
-    check_stored_settings,
-)
-from etcd_dr.domain.snapshots.rebuild_files import select_rebuild_files
+from etcd_dr.domain.snapshots.rebuild_check import RebuildCode, check_kms
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, ObjectMissing, SnapshotDamaged
-from etcd_dr.ports.context import Context
 from etcd_dr.ports.encryption_at_rest import ReadKeys
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.companions import read_companions
@@ -38,19 +36,6 @@ from etcd_dr.workflows.snapshots.key_files import (
     KeyFileDependencies,
     try_key_file,
 )
-
-
-def check_rebuild_files(
-    database: Path, files: Sequence[CompanionFile], *, read_keys: ReadKeys, context: Context, etcd_version: str = ""
-) -> tuple[RebuildProblem, ...]:
-    """Return the problems that would keep a rebuilt kubeadm control plane from being the same cluster.
-
-    `database` is the snapshot's intact, unencrypted file, and `files` are all of its control-plane files. An empty
-    result means that every check ran and passed. A check that cannot be completed yields a problem with `is_unknown`
-    set. `etcd_version` is the version that wrote the database, if it is known.
-    """
-    data = read_control_plane_data(database, context)
-    return tuple(_check(data, files, read_keys, trials=(), etcd_version=etcd_version))
 
 
 def with_rebuild_check(

@@ -37,7 +37,7 @@ from etcd_dr.ports.files import ScratchFile
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.reconnect import repeat_if_dropped
 from etcd_dr.workflows.recovery.member_data import members_with_relevant_wal, read_samples
-from etcd_dr.workflows.snapshots.disaster_copy import DisasterCopyDependencies
+from etcd_dr.workflows.talos.disaster_copy import DisasterCopyDependencies
 from etcd_dr.workflows.talos.machine_configs import read_node_config
 from etcd_dr.workflows.talos.member_reader import open_member
 

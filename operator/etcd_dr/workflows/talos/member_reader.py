@@ -12,7 +12,7 @@ from etcd_dr.domain.wal_position import WalPosition, is_wal_name, read_wal_posit
 from etcd_dr.errors import EtcdError, StreamBroken
 from etcd_dr.ports.control_plane import Write
 from etcd_dr.ports.talos import TalosNode
-from etcd_dr.workflows.snapshots.disaster_copy import DisasterCopyDependencies
+from etcd_dr.workflows.talos.disaster_copy import DisasterCopyDependencies
 from etcd_dr.workflows.talos.member_files import TalosMemberFiles
 from etcd_dr.workflows.transfer import receive_stream
 

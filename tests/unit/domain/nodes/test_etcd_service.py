@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from builders.kubeadm_files import API_SERVER, MANIFESTS, PKI, api_server, as_companions, kubeadm_node
+from etcd_dr.domain.kubeadm.etcd_service import UNIT_FILE, SystemdEtcd
+from etcd_dr.domain.kubeadm.reprovision_check import check_settings
+from etcd_dr.domain.kubeadm.reprovision_files import select_rebuild_files
 from etcd_dr.domain.kubeadm.settings import KubeadmSettings
-from etcd_dr.domain.nodes.etcd_service import UNIT_FILE, SystemdEtcd
-from etcd_dr.domain.snapshots.rebuild_check import check_settings
-from etcd_dr.domain.snapshots.rebuild_files import select_rebuild_files
 
 SSL = "/etc/ssl/etcd/ssl"
 ENV_FILE = "/etc/etcd.env"

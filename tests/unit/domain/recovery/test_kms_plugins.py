@@ -9,8 +9,8 @@ import yaml
 
 from builders.kubeadm_files import API_SERVER, MANIFESTS, PKI, as_companions, kubeadm_node
 from etcd_dr.domain.kubeadm.kms_plugins import locate_plugin
+from etcd_dr.domain.kubeadm.reprovision_files import select_rebuild_files
 from etcd_dr.domain.nodes.kms import KmsProvider
-from etcd_dr.domain.snapshots.rebuild_files import select_rebuild_files
 
 MOUNT = {"name": "kms", "mountPath": "/kms"}
 

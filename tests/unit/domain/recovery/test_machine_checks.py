@@ -9,8 +9,9 @@ import pytest
 import yaml
 
 from etcd_dr.domain.kubeadm import machine_requirements as machine_checks
-from etcd_dr.domain.kubeadm.settings import KubeadmSettings, parse_api_endpoint, replace_server
+from etcd_dr.domain.kubeadm.settings import KubeadmSettings, replace_server
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
+from etcd_dr.domain.nodes.api_endpoint import parse_api_endpoint
 from etcd_dr.domain.nodes.node_objects import MachineName, NodeObject
 from etcd_dr.errors import NodeFault, RecoveryError, UsageError
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from builders.kubeadm_files import API_SERVER, MANIFESTS, PKI, api_server, as_companions, kubeadm_node, static_pod
+from etcd_dr.domain.kubeadm.reprovision_files import KUBEADM_MANIFESTS, select_rebuild_files
 from etcd_dr.domain.snapshots.file_coverage import IDENTITY_FILES
-from etcd_dr.domain.snapshots.rebuild_files import KUBEADM_MANIFESTS, select_rebuild_files
 
 ENCRYPTION = "/etc/kubernetes/enc/enc.yaml"
 EXTRA = {"/etc/kubernetes/enc": "DirectoryOrCreate"}

@@ -9,7 +9,7 @@ from etcd_dr.adapters.scratch import DirectoryScratch
 from etcd_dr.domain.talos.node_state import DATABASE_FILE, FileEntry
 from etcd_dr.errors import AccessDenied, Cancelled, LocalStorageFull, MemberUnreachable, NoUsableMember
 from etcd_dr.ports.files import ScratchSpace
-from etcd_dr.workflows.snapshots.disaster_copy import open_best_copy
+from etcd_dr.workflows.talos.disaster_copy import open_best_copy
 from fakes.etcd_database import EtcdDatabase
 from fakes.local_files import FakeScratch
 from fakes.talos import FakeFleet

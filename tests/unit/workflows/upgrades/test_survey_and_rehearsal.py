@@ -20,8 +20,9 @@ from etcd_dr.domain.upgrades.rehearsal import UpgradeRehearsal
 from etcd_dr.errors import AccessDenied, Cancelled, SnapshotDamaged, ToolMissing
 from etcd_dr.ports.rehearsal import StartProgress
 from etcd_dr.ports.talos import TalosNode
+from etcd_dr.workflows.talos.upgrade_survey import survey_talos_nodes
 from etcd_dr.workflows.upgrades.rehearsal import RehearsalPorts, rehearse_copy
-from etcd_dr.workflows.upgrades.survey import survey_members, survey_talos_nodes, with_uninspected_members
+from etcd_dr.workflows.upgrades.survey import survey_members, with_uninspected_members
 from fakes.clock import FakeClock
 from fakes.context import fake_context
 from fakes.etcd_database import EtcdDatabase

@@ -11,8 +11,14 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from etcd_dr.domain.kubeadm.etcd_service import UNIT, UNIT_FILE, SystemdEtcd
 from etcd_dr.domain.kubeadm.kubelet_settings import KUBELET_FILES
-from etcd_dr.domain.nodes.etcd_service import UNIT, UNIT_FILE, SystemdEtcd
+from etcd_dr.domain.nodes.kubernetes_paths import (
+    CONTROL_PLANE_COMPONENTS,
+    DEFAULT_CERTIFICATES_DIRECTORY,
+    KUBERNETES_DIRECTORY,
+    MANIFESTS_DIRECTORY,
+)
 from etcd_dr.domain.snapshots.companions import CompanionFile, parse_name
 from etcd_dr.domain.snapshots.file_coverage import IDENTITY_FILES
 from etcd_dr.domain.snapshots.key_files import is_key_file
@@ -24,11 +30,7 @@ from etcd_dr.domain.snapshots.static_pod_files import (
     parse_static_pod,
 )
 
-KUBERNETES_DIRECTORY = "/etc/kubernetes"
-MANIFESTS_DIRECTORY = f"{KUBERNETES_DIRECTORY}/manifests"
-DEFAULT_CERTIFICATES_DIRECTORY = f"{KUBERNETES_DIRECTORY}/pki"
-KUBEADM_COMPONENTS = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler")
-KUBEADM_MANIFESTS = tuple(f"{MANIFESTS_DIRECTORY}/{component}.yaml" for component in KUBEADM_COMPONENTS)
+KUBEADM_MANIFESTS = tuple(f"{MANIFESTS_DIRECTORY}/{component}.yaml" for component in CONTROL_PLANE_COMPONENTS)
 ETCD_MANIFEST, API_SERVER_MANIFEST, CONTROLLER_MANAGER_MANIFEST = KUBEADM_MANIFESTS[:3]
 
 _ETCD_CLIENT_FILES = ("apiserver-etcd-client.crt", "apiserver-etcd-client.key")
@@ -162,7 +164,7 @@ def _read_pods(files: Mapping[str, bytes]) -> dict[str, StaticPod]:
             continue
         pod = parse_static_pod(body)
         # A copy such as kube-apiserver.yaml.bak would compete with the manifest that kubeadm writes.
-        if pod is not None and (path in KUBEADM_MANIFESTS or pod.name not in KUBEADM_COMPONENTS):
+        if pod is not None and (path in KUBEADM_MANIFESTS or pod.name not in CONTROL_PLANE_COMPONENTS):
             pods[path] = pod
     return pods
 

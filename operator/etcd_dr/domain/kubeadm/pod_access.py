@@ -5,7 +5,7 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Iterable
 
-from etcd_dr.domain.snapshots.rebuild_files import KUBERNETES_DIRECTORY
+from etcd_dr.domain.nodes.kubernetes_paths import KUBERNETES_DIRECTORY
 from etcd_dr.domain.snapshots.static_pod_files import is_below
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.hints import ShellCommand, hint
