@@ -8,6 +8,7 @@ from __future__ import annotations
 import io
 from collections.abc import Callable
 from dataclasses import replace
+from typing import get_args
 
 import pytest
 
@@ -32,17 +33,17 @@ from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, RecoveryMethod
 from etcd_dr.domain.recovery.log_excerpt import quote_explaining_lines
 from etcd_dr.domain.recovery.losses import describe_loss
 from etcd_dr.domain.recovery.method_choice import RecoveryChoice
-from etcd_dr.domain.recovery.phases import ACTIVITIES
 from etcd_dr.domain.recovery.report import report_markdown
+from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.errors import Cancelled, NodeDenied, NothingPossible, StoreUnreachable
 from etcd_dr.workflows.recovery.assess import AssessmentResult
-from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
 from etcd_dr.workflows.recovery.plan import PlanAuthor
 from fakes.clock import START_TIME
 from fakes.control_plane import NODE_TYPES
 from scenarios.planning.volume_api import FakeVolumeApi
 from unit.domain.recovery.talos_nodes import CATALOG, HAS_DATA, assess_nodes, failed_node, node, serving_cluster
 
+STEP_TYPES = get_args(get_args(Step)[0])
 WITH_METHOD_LIST = 56
 """The line limit if the user also chooses among several methods."""
 
@@ -227,11 +228,11 @@ def test_no_manual_step_is_omitted(count: int) -> None:
 
 
 def test_every_kind_of_step_belongs_to_a_phase() -> None:
-    assert {step.model_fields["kind"].default for step in STEP_HANDLERS} == ACTIVITIES.keys()
+    assert [step for step in STEP_TYPES if not hasattr(step, "activity")] == []
 
 
 def test_every_wait_is_named_in_its_phase() -> None:
-    assert [kind for kind, activity in ACTIVITIES.items() if "await" in kind and not activity.label] == []
+    assert [step for step in STEP_TYPES if step.is_wait and not step.activity.label] == []
 
 
 @pytest.mark.parametrize(("measured", "expected"), [(None, ""), (500, ""), (507, "507 revisions (measured")])

@@ -43,8 +43,7 @@ from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.recovery.losses import Loss, describe_loss
 from etcd_dr.domain.recovery.node_checks import check_environment
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.steps import ManualStep, NodeFix
-from etcd_dr.domain.recovery.stored_steps import Step
+from etcd_dr.domain.recovery.steps import ManualStep, NodeFix, PlanStep
 from etcd_dr.domain.text import (
     format_count,
     format_duration,
@@ -533,7 +532,7 @@ def _source_rows(plan: Plan) -> Iterator[tuple[str, str]]:
         yield "new member IDs", ", ".join(f"{member.name} {member.id}" for member in plan.expected.members)
 
 
-def _step_rows(steps: Sequence[Step]) -> Iterator[HintBlock]:
+def _step_rows(steps: Sequence[PlanStep]) -> Iterator[HintBlock]:
     """Yield a numbered list of steps. Steps in the same phase run concurrently and share a number."""
     phases = [[*phase_steps] for _, phase_steps in groupby(steps, key=lambda step: step.phase)]
     width = len(str(len(phases)))
@@ -544,7 +543,7 @@ def _step_rows(steps: Sequence[Step]) -> Iterator[HintBlock]:
                 yield hint_block(text, label=f"{'':{width}}    {name}: ", style="weak")
 
 
-def step_label(step: Step) -> str:
+def step_label(step: PlanStep) -> str:
     return f"{step.title} ({step.node})" if step.node and step.node not in step.title else step.title
 
 

@@ -10,27 +10,14 @@ from threading import Lock
 from etcd_dr.cli.output import Screen, draw, fit_on_line, hint_block
 from etcd_dr.cli.recovery.pages import merge_similar, step_label
 from etcd_dr.cli.wait_notices import WaitNotices
-from etcd_dr.domain.kubeadm.steps import AwaitApiServer, AwaitNodes, StartFirstApiServer, VerifyKubernetes
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
-from etcd_dr.domain.recovery.phases import ACTIVITIES, group_into_phases
+from etcd_dr.domain.recovery.phases import group_into_phases
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.steps import AwaitJoined, AwaitMembersStep, ManualStep, PromoteLearner
-from etcd_dr.domain.recovery.stored_steps import Step
-from etcd_dr.domain.talos.steps import TalosAwaitReady
+from etcd_dr.domain.recovery.steps import ManualStep, PlanStep
 from etcd_dr.domain.text import escape_unprintable, format_duration
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.hints import problem_summary
 
-_WAIT_STEPS = (
-    AwaitApiServer,
-    AwaitJoined,
-    AwaitMembersStep,
-    AwaitNodes,
-    PromoteLearner,
-    StartFirstApiServer,
-    TalosAwaitReady,
-    VerifyKubernetes,
-)
 _STEP_RESULT_LABELS = {EntryKind.DONE: "done", EntryKind.FAILED: "FAILED", EntryKind.UNDONE: "undone"}
 _START_MESSAGES = {
     EntryKind.BEGUN: "recovery {id} started",
@@ -74,7 +61,7 @@ class RecoveryProgressPrinter:
         self._done = set(done)  # A step that is repeated on another machine counts only once.
         self._skipped: set[tuple[int, str]] = set()
         self._failures: list[JournalEntry] = []
-        self._running: dict[str, Step] = {}
+        self._running: dict[str, PlanStep] = {}
         self._wait_reasons: set[tuple[int, str]] = set()
         self._is_started = False
         self._is_aborting = False
@@ -145,9 +132,9 @@ class RecoveryProgressPrinter:
         elif reason := entry.facts.get("skipped"):
             self._show_skipped(self._plan.step(entry.step), str(reason))
 
-    def _show_skipped(self, step: Step, reason: str) -> None:
+    def _show_skipped(self, step: PlanStep, reason: str) -> None:
         """Report that a step did not run, unless it is auxiliary. Each reason appears once in a phase."""
-        if ACTIVITIES[step.kind].label and (self._current_phase, reason) not in self._skipped:
+        if step.activity.label and (self._current_phase, reason) not in self._skipped:
             self._skipped.add((self._current_phase, reason))
             text = f"{step_label(step)}: skipped: {reason}"
             draw(self._screen, hint_block(text, label=" " * len(self._phase_counter(0))))
@@ -158,7 +145,7 @@ class RecoveryProgressPrinter:
 
     def _show_step(self, entry: JournalEntry) -> None:
         counter = " " * 7
-        if entry.kind is EntryKind.INTENT and isinstance(step := self._plan.step(entry.step), _WAIT_STEPS):
+        if entry.kind is EntryKind.INTENT and (step := self._plan.step(entry.step)).is_wait:
             self._screen.line(escape_unprintable(f"{counter} {step_label(step)} ..."))
         if entry.kind not in _STEP_RESULT_LABELS:
             return

@@ -7,12 +7,13 @@ from typing import Any, ClassVar, Literal
 from pydantic import BaseModel, ConfigDict, Field
 
 from etcd_dr.domain.nodes.node_objects import MachineName
-from etcd_dr.domain.recovery.steps import MemberStep, NodeFix, NodeStep, PlanStep
+from etcd_dr.domain.recovery.steps import MemberStep, NodeFix, NodeStep, PlanStep, Purpose, StepActivity
 
 
 class RenewCertificates(NodeFix):
     """Renew expired kubeadm certificates. `names` maps each file to the name that `kubeadm certs renew` takes."""
 
+    activity = StepActivity(Purpose.ANY, "renew certificates")
     kind: Literal["renew-certificates"] = "renew-certificates"
     title: str = "renew the expired certificates on {node} with kubeadm ({certificates})"
     why: str = "a component cannot connect with an expired certificate after it has restarted"
@@ -25,6 +26,8 @@ class RenewCertificates(NodeFix):
 
 
 class MoveDuplicateManifests(NodeFix):
+    activity = StepActivity(Purpose.ANY, "move duplicate manifests")
+    interrupts_service = True
     kind: Literal["move-duplicates"] = "move-duplicates"
     title: str = "move {files} out of the manifests directory on {node}"
     why: str = "the kubelet loads every file in this directory, so a copy would keep the old pod running"
@@ -35,6 +38,7 @@ class MoveDuplicateManifests(NodeFix):
 
 
 class StartStoppedKubelet(NodeFix):
+    activity = StepActivity(Purpose.ANY, "start the kubelet")
     kind: Literal["start-stopped-kubelet"] = "start-stopped-kubelet"
     title: str = "start the stopped kubelet on {node}"
     why: str = "only the kubelet can start the static pods"
@@ -46,6 +50,7 @@ class StartStoppedKubelet(NodeFix):
 class StageManifests(NodeStep):
     """Save the static pod manifests of the restore point in `directory`, the recovery's directory on the node."""
 
+    activity = StepActivity(Purpose.ANY, "prepare the new data")
     kind: Literal["stage-manifests"] = "stage-manifests"
     title: str = "prepare the manifests for Kubernetes {version} on {node}"
     why: str = "the manifests must be available before the control plane is stopped"
@@ -59,6 +64,8 @@ class StageManifests(NodeStep):
 class SwitchManifests(NodeStep):
     """Replace the manifests of the stopped pods with the staged ones. `files` has the file name of each component."""
 
+    activity = StepActivity(Purpose.INSTALL, "switch versions")
+    changes_settings = True
     kind: Literal["switch-manifests"] = "switch-manifests"
     title: str = "switch {node} to the manifests for Kubernetes {version}"
     why: str = "the restored data belongs to this version"
@@ -70,6 +77,7 @@ class SwitchManifests(NodeStep):
 
 
 class VerifyVersions(NodeStep):
+    activity = StepActivity(Purpose.ANY, "test Kubernetes")
     kind: Literal["verify-versions"] = "verify-versions"
     title: str = "verify the version of the control plane on {node}"
     why: str = "the test pod needs the components of only one node"
@@ -86,6 +94,7 @@ class RestartKubelet(NodeStep):
     already restarted it.
     """
 
+    activity = StepActivity(Purpose.ANY)
     kind: Literal["restart-kubelet"] = "restart-kubelet"
     title: str = "restart the kubelet on {node}"
     why: str = "the kubelet has cached the state from before the recovery, so its pods may not match the recovered data"
@@ -99,6 +108,8 @@ class StartFirstApiServer(PlanStep):
     checks.
     """
 
+    activity = StepActivity(Purpose.START_KUBERNETES, "start the etcd clients")
+    is_wait = True
     kind: Literal["start-ahead"] = "start-ahead"
     title: str = "start kube-apiserver on {node} before the other API servers, and test Kubernetes"
     why: str = (
@@ -119,6 +130,9 @@ class AwaitApiServer(NodeStep):
     part of the restored data and would delay leader election by 15 s.
     """
 
+    activity = StepActivity(Purpose.ANY, "test Kubernetes")
+    checks_kubernetes = True
+    is_wait = True
     kind: Literal["await-api-server"] = "await-api-server"
     title: str = "wait for kube-apiserver on {node} to become ready"
     why: str = "kube-apiserver rejects all requests until it has loaded the RBAC roles from etcd"
@@ -129,6 +143,9 @@ class AwaitApiServer(NodeStep):
 class VerifyKubernetes(PlanStep):
     """Verify that Kubernetes can run a test pod, using the first reachable API server on `nodes`."""
 
+    activity = StepActivity(Purpose.ANY, "test Kubernetes")
+    checks_kubernetes = True
+    is_wait = True
     shares_phase: ClassVar[bool] = True
     kind: Literal["verify-kubernetes"] = "verify-kubernetes"
     title: str = "verify that Kubernetes can run a pod"
@@ -137,10 +154,17 @@ class VerifyKubernetes(PlanStep):
     nodes: tuple[str, ...]
     deadline_seconds: float
 
+    @property
+    def affected_nodes(self) -> tuple[str, ...]:
+        return self.nodes
+
 
 class AwaitNodes(PlanStep):
     """Wait until `nodes` are ready, using the first reachable API server on them. Other nodes are ignored."""
 
+    activity = StepActivity(Purpose.ANY, "test Kubernetes")
+    checks_kubernetes = True
+    is_wait = True
     kind: Literal["await-nodes"] = "await-nodes"
     title: str = "wait for the recovered control-plane nodes to become ready"
     why: str = "the restored data may show a node as Ready even though the node is now down"
@@ -150,6 +174,10 @@ class AwaitNodes(PlanStep):
     )
     nodes: tuple[str, ...]
     deadline_seconds: float
+
+    @property
+    def affected_nodes(self) -> tuple[str, ...]:
+        return self.nodes
 
 
 class KubeadmMachine(BaseModel):
@@ -166,6 +194,8 @@ class KubeadmMachine(BaseModel):
 class CheckMachines(PlanStep):
     """Check that kubeadm can set up the blank machines. The other kubeadm steps read their inputs from this step."""
 
+    activity = StepActivity(Purpose.ANY, "run checks")
+    reads_source = True
     kind: Literal["check-machines"] = "check-machines"
     title: str = "check the new machines"
     why: str = "a machine that cannot be set up must be found before the cluster is changed"
@@ -189,8 +219,14 @@ class CheckMachines(PlanStep):
     def machine(self, node: str) -> KubeadmMachine:
         return next(machine for machine in self.machines if machine.node == node)
 
+    @property
+    def affected_nodes(self) -> tuple[str, ...]:
+        return tuple(filter(None, (self.donor, *(machine.node for machine in self.machines))))
+
 
 class PrepareMachine(NodeStep):
+    activity = StepActivity(Purpose.ANY, "set up {nodes}")
+    changes_settings = True
     kind: Literal["prepare-machine"] = "prepare-machine"
     title: str = "install the cluster's files on {node}, and issue its certificates"
     why: str = "with the old CAs and service account key, existing tokens, kubeconfigs and workers remain valid"
@@ -199,6 +235,7 @@ class PrepareMachine(NodeStep):
 
 
 class StartKubelet(NodeStep):
+    activity = StepActivity(Purpose.START)
     kind: Literal["start-kubelet"] = "start-kubelet"
     title: str = "configure and start the kubelet on {node}"
     why: str = "etcd starts alone, so that it is verified before an API server writes to it"
@@ -206,6 +243,7 @@ class StartKubelet(NodeStep):
 
 
 class InitControlPlane(PlanStep):
+    activity = StepActivity(Purpose.START_KUBERNETES, "run kubeadm init on {nodes}")
     kind: Literal["kubeadm-init"] = "kubeadm-init"
     title: str = "run kubeadm init on {node}"
     why: str = "kubeadm creates the control plane around the restored data. The add-ons are not reinstalled"
@@ -215,6 +253,7 @@ class InitControlPlane(PlanStep):
 class RelaxWebhooks(PlanStep):
     """Apply the exemptions that `CheckMachines` has found. A plan has this step only with the user's consent."""
 
+    activity = StepActivity(Purpose.START_KUBERNETES, "relax webhooks")
     kind: Literal["relax-webhooks"] = "relax-webhooks"
     title: str = "relax the admission webhooks that would block the recovery"
     why: str = "the API server cannot reach these webhooks until the writes that they block have succeeded"
@@ -223,6 +262,7 @@ class RelaxWebhooks(PlanStep):
 
 
 class RestoreWebhooks(PlanStep):
+    activity = StepActivity(Purpose.ANY)
     kind: Literal["restore-webhooks"] = "restore-webhooks"
     title: str = "restore the admission webhooks"
     why: str = "the new nodes have a pod network"
@@ -232,6 +272,7 @@ class RestoreWebhooks(PlanStep):
 class UpdateEndpoint(PlanStep):
     """Change the references to the old API endpoint in the cluster and on the surviving `nodes`."""
 
+    activity = StepActivity(Purpose.START_KUBERNETES)
     kind: Literal["update-endpoint"] = "update-endpoint"
     title: str = "update the API endpoint if it has changed"
     why: str = "kube-proxy, the kubelets and joining machines would otherwise connect to the old endpoint"
@@ -239,8 +280,13 @@ class UpdateEndpoint(PlanStep):
     undo: str = "change the references back"
     nodes: tuple[str, ...]
 
+    @property
+    def affected_nodes(self) -> tuple[str, ...]:
+        return self.nodes
+
 
 class RecordNodes(PlanStep):
+    activity = StepActivity(Purpose.START_KUBERNETES)
     kind: Literal["record-nodes"] = "record-nodes"
     title: str = "record the labels and taints of the lost machines"
     why: str = "each new machine inherits them from the machine that it replaces"
@@ -248,6 +294,7 @@ class RecordNodes(PlanStep):
 
 
 class MarkNode(NodeStep):
+    activity = StepActivity(Purpose.START_KUBERNETES)
     kind: Literal["mark-node"] = "mark-node"
     title: str = "label and taint {node}"
     why: str = "pods that were placed on the lost machine, such as the etcd-dr operator, select the same labels"
@@ -255,6 +302,7 @@ class MarkNode(NodeStep):
 
 
 class DeleteNodes(PlanStep):
+    activity = StepActivity(Purpose.ANY, "delete lost Nodes")
     shares_phase: ClassVar[bool] = True
     kind: Literal["delete-nodes"] = "delete-nodes"
     title: str = "delete the Nodes of the lost machines and their pods"
@@ -264,9 +312,36 @@ class DeleteNodes(PlanStep):
 
 
 class JoinControlPlane(MemberStep):
+    activity = StepActivity(Purpose.JOIN, "run kubeadm join on {nodes}")
     kind: Literal["kubeadm-join"] = "kubeadm-join"
     title: str = "run kubeadm join on {node}"
     why: str = "the member joins as a learner and is promoted, and kubeadm starts the control plane on the machine"
     check: str = "kubeadm succeeds, and the Node has the recorded labels and taints"
     undo: str = "remove the member and the Node, move the member's data aside, and make the machine blank again"
     peer_urls: tuple[str, ...]
+
+
+KubeadmStep = (
+    RenewCertificates
+    | MoveDuplicateManifests
+    | StartStoppedKubelet
+    | StageManifests
+    | SwitchManifests
+    | VerifyVersions
+    | RestartKubelet
+    | StartFirstApiServer
+    | AwaitApiServer
+    | VerifyKubernetes
+    | AwaitNodes
+    | CheckMachines
+    | PrepareMachine
+    | StartKubelet
+    | InitControlPlane
+    | RelaxWebhooks
+    | RestoreWebhooks
+    | UpdateEndpoint
+    | RecordNodes
+    | MarkNode
+    | DeleteNodes
+    | JoinControlPlane
+)

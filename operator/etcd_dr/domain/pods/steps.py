@@ -6,12 +6,13 @@ from typing import ClassVar, Literal
 
 from pydantic import Field
 
-from etcd_dr.domain.recovery.steps import NodeStep, PlanStep
+from etcd_dr.domain.recovery.steps import NodeStep, PlanStep, Purpose, StepActivity
 
 
 class ReserveVolume(PlanStep):
     """Reserve a Released volume for a deleted PVC that the StatefulSet will recreate."""
 
+    activity = StepActivity(Purpose.INSTALL)
     shares_phase: ClassVar[bool] = True
     id_suffix_field = "volume"
     kind: Literal["reserve-volume"] = "reserve-volume"
@@ -30,6 +31,7 @@ class BindVolume(NodeStep):
     `instead_of` is the volume that is currently bound to the PVC, if any.
     """
 
+    activity = StepActivity(Purpose.INSTALL, "reattach the volumes")
     id_suffix_field = "volume"
     kind: Literal["bind-volume"] = "bind-volume"
     title: str = "reattach volume {volume} to PVC {claim}"
@@ -54,6 +56,7 @@ class CheckVolumes(PlanStep):
     data. They are unset if there is no such member.
     """
 
+    activity = StepActivity(Purpose.INSTALL, "{title}")
     kind: Literal["check-volumes"] = "check-volumes"
     title: str = "inspect the data on the volumes"
     why: str = "a volume may be from an earlier installation, or from a member that has since been replaced"
@@ -75,6 +78,7 @@ class CheckVolumes(PlanStep):
 
 
 class AbandonVolumes(PlanStep):
+    activity = StepActivity(Purpose.INSTALL, "{title}")
     kind: Literal["give-up-volumes"] = "give-up-volumes"
     title: str = "mark {volumes} as abandoned"
     why: str = (
@@ -84,3 +88,6 @@ class AbandonVolumes(PlanStep):
     check: str = "every volume is marked as abandoned (annotation etcd-dr.io/given-up). No data is deleted"
     undo: str = "remove the annotation"
     volumes: tuple[str, ...]
+
+
+PodStep = ReserveVolume | BindVolume | CheckVolumes | AbandonVolumes

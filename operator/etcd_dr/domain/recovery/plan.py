@@ -256,8 +256,8 @@ class Plan(RecoveryRecord):
 
     @property
     def moves(self) -> dict[str, str]:
-        """The node of each new Talos machine that takes a static address, by its address in maintenance mode."""
-        return {step.moves_from: step.node for step in self.config_steps if step.moves_from}
+        """The node of each machine whose address the plan changes, by its previous address."""
+        return {address: node for step in self.steps for address, node in step.moves.items()}
 
     def step(self, step_id: str) -> Step:
         for step in self.steps:

@@ -11,6 +11,8 @@
 from __future__ import annotations
 
 from abc import abstractmethod
+from dataclasses import dataclass
+from enum import IntEnum, auto
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -27,6 +29,32 @@ PASSWORD_RESET_FIELD = Field(
 )
 
 
+class Purpose(IntEnum):
+    """The purposes of progress phases, in their usual order. A step with `ANY` belongs to the current phase."""
+
+    ANY = auto()
+    STOP = auto()
+    INSTALL = auto()
+    START = auto()
+    REPAIR = auto()
+    VERIFY = auto()
+    START_KUBERNETES = auto()
+    JOIN = auto()
+    MANUAL = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class StepActivity:
+    """The description of one kind of step in the title of a progress phase (`phases.py`).
+
+    In `label`, `{nodes}` stands for the nodes of the steps, `{title}` for a step's own title, and `{snapshot}` for the
+    kind of snapshot. Auxiliary steps have no label, and never start a phase.
+    """
+
+    purpose: Purpose
+    label: str = ""
+
+
 class PlanStep(BaseModel):
     """Base class for the steps of a recovery plan.
 
@@ -39,6 +67,19 @@ class PlanStep(BaseModel):
     shares_phase: ClassVar[bool] = False
     """Whether the step runs in parallel with the other steps of the current phase instead of starting a new phase."""
     id_suffix_field: ClassVar[str] = "node"
+    activity: ClassVar[StepActivity]
+    is_wait: ClassVar[bool] = False
+    """Whether the step mainly waits for a condition."""
+    reads_source: ClassVar[bool] = False
+    """Whether a resumed recovery must fetch the source data again for this step if the local copy is missing."""
+    interrupts_service: ClassVar[bool] = False
+    """Whether the step may stop etcd or its clients on a running node, which ends the preparation."""
+    changes_settings: ClassVar[bool] = False
+    """Whether etcd may have other settings after the step than during planning."""
+    removes_data: ClassVar[bool] = False
+    """Whether the step leaves the node's member without its data."""
+    checks_kubernetes: ClassVar[bool] = False
+    """Whether the step checks that Kubernetes works with the recovered etcd cluster."""
     if TYPE_CHECKING:
         kind: str
 
@@ -51,6 +92,21 @@ class PlanStep(BaseModel):
     why: str
     check: str
     undo: str = ""
+
+    @property
+    def affected_nodes(self) -> tuple[str, ...]:
+        """The nodes that the step inspects or changes."""
+        return (self.node,) if self.node else ()
+
+    @property
+    def installed_member(self) -> str:
+        """The member whose `BuildData` result the step installs, or an empty string."""
+        return ""
+
+    @property
+    def moves(self) -> dict[str, str]:
+        """The node of each machine whose address the step changes, by its previous address."""
+        return {}
 
     def placeholder_values(self) -> dict[str, Any]:
         return {name: ", ".join(map(str, value)) if isinstance(value, tuple) else value for name, value in self}
@@ -67,7 +123,16 @@ class NodeStep(PlanStep):
     shares_phase = True
 
 
-class Preflight(PlanStep):
+class PreflightStep(PlanStep):
+    """Base class for the read-only step that starts a plan."""
+
+    activity = StepActivity(Purpose.ANY, "run checks")
+    if TYPE_CHECKING:  # The subclasses declare these fields, because their order is part of the stored format.
+        etcdutl_minor: str | None = None
+        local_bytes_needed: int = 0
+
+
+class Preflight(PreflightStep):
     """Check the store, this machine, and the needs of all later steps (`needs.py`). This step is read-only."""
 
     kind: Literal["preflight"] = "preflight"
@@ -89,6 +154,7 @@ class FetchSnapshot(PlanStep):
     resulting database is not known in advance.
     """
 
+    activity = StepActivity(Purpose.ANY, "prepare the new data")
     kind: Literal["fetch-snapshot"] = "fetch-snapshot"
     title: str = "download and verify snapshot {snapshot_id}"
     why: str = "every member is built from this snapshot, so it is verified before any node is changed"
@@ -107,6 +173,7 @@ class FetchSurvivor(PlanStep):
     If the member is running, the data is read through its API. Otherwise, the database file is copied from its node.
     """
 
+    activity = StepActivity(Purpose.ANY, "prepare the new data")
     id_suffix_field = "member"
     kind: Literal["fetch-survivor"] = "fetch-survivor"
     title: str = "download and verify the data of {member}"
@@ -138,6 +205,7 @@ class ComparedMember(BaseModel):
 class ProtectWorkloads(PlanStep):
     """Compare the restore point with the newest state, and edit the downloaded database to prevent lasting harm."""
 
+    activity = StepActivity(Purpose.ANY, "prepare the new data")
     kind: Literal["protect-workloads"] = "protect-workloads"
     title: str = "protect the workloads"
     why: str = "Kubernetes acts on the restored data as soon as it starts"
@@ -149,6 +217,8 @@ class ProtectWorkloads(PlanStep):
 
 
 class BuildData(NodeStep):
+    activity = StepActivity(Purpose.ANY, "prepare the new data")
+    reads_source = True
     id_suffix_field = "member"
     kind: Literal["build-data"] = "build-data"
     title: str = "build the data directory for {member} on this machine"
@@ -172,6 +242,8 @@ class BuildData(NodeStep):
 
 
 class UploadSource(NodeStep):
+    activity = StepActivity(Purpose.ANY, "prepare the new data")
+    reads_source = True
     kind: Literal["upload-source"] = "upload-source"
     title: str = "upload the database to {node}"
     why: str = "afterward, only the differences to the new data directory have to be sent"
@@ -180,6 +252,7 @@ class UploadSource(NodeStep):
 
 
 class CheckNewWrites(PlanStep):
+    activity = StepActivity(Purpose.ANY)
     kind: Literal["check-new-writes"] = "check-new-writes"
     title: str = "check how far the old cluster has advanced"
     why: str = "the cluster may have accepted writes since the plan was created"
@@ -188,6 +261,7 @@ class CheckNewWrites(PlanStep):
 
 
 class StageData(NodeStep):
+    activity = StepActivity(Purpose.ANY)
     kind: Literal["stage-data"] = "stage-data"
     title: str = "prepare the new data directory on {node}"
     why: str = "the directory then only has to be renamed while etcd is stopped"
@@ -203,6 +277,8 @@ class NodeFix(NodeStep):
 class FenceWriters(NodeStep):
     """Stop the etcd clients on a node, so that they cannot read stale data from a partially recovered cluster."""
 
+    activity = StepActivity(Purpose.STOP, "stop the etcd clients")
+    interrupts_service = True
     kind: Literal["fence-writers"] = "fence-writers"
     title: str = "stop the etcd clients on {node}"
     why: str = "clients must not read from or write to a partially recovered cluster"
@@ -211,6 +287,7 @@ class FenceWriters(NodeStep):
 
 
 class LiftFence(NodeStep):
+    activity = StepActivity(Purpose.START_KUBERNETES, "start the etcd clients")
     kind: Literal["lift-fence"] = "lift-fence"
     title: str = "restart the etcd clients on {node}"
     why: str = "etcd has been verified"
@@ -219,6 +296,8 @@ class LiftFence(NodeStep):
 
 
 class StopEtcd(NodeStep):
+    activity = StepActivity(Purpose.STOP, "stop etcd on {nodes}")
+    interrupts_service = True
     kind: Literal["stop-etcd"] = "stop-etcd"
     title: str = "stop etcd on {node}"
     check: str = "the etcd process has exited and does not restart automatically"
@@ -228,6 +307,7 @@ class StopEtcd(NodeStep):
 class CopyData(NodeStep):
     """Back up a node's data directory to this machine before it is moved aside. Only earlier releases plan this."""
 
+    activity = StepActivity(Purpose.STOP, "copy the old data")
     kind: Literal["copy-data"] = "copy-data"
     title: str = "copy the data directory of {node} to this machine"
     why: str = "the member's data is backed up before the recovery changes it"
@@ -235,6 +315,8 @@ class CopyData(NodeStep):
 
 
 class SetDataAside(NodeStep):
+    activity = StepActivity(Purpose.INSTALL, "move the old data aside")
+    removes_data = True
     kind: Literal["set-data-aside"] = "set-data-aside"
     title: str = "move the old data directory aside on {node}"
     why: str = "renaming the directory preserves the old data on the same file system"
@@ -243,6 +325,7 @@ class SetDataAside(NodeStep):
 
 
 class PlaceData(NodeStep):
+    activity = StepActivity(Purpose.INSTALL, "install the new data")
     kind: Literal["place-data"] = "place-data"
     title: str = "move the new data directory into place on {node}"
     why: str = "member {member} starts with this data"
@@ -250,10 +333,15 @@ class PlaceData(NodeStep):
     undo: str = 'rename the new data directory with the suffix "-abandoned". Nothing is deleted'
     member: str
 
+    @property
+    def installed_member(self) -> str:
+        return self.member
+
 
 class RestoreCompanions(NodeStep):
     """Restore the control-plane files that are missing on a node. Existing files are never overwritten."""
 
+    activity = StepActivity(Purpose.INSTALL, "restore files")
     kind: Literal["put-companions"] = "put-companions"
     title: str = "restore {files} on {node}"
     why: str = "these control-plane files are in the snapshot but missing on the node"
@@ -272,6 +360,7 @@ class ReplaceFiles(NodeStep):
     `files` maps each path on the node to the control-plane file that replaces it.
     """
 
+    activity = StepActivity(Purpose.INSTALL, "restore files")
     kind: Literal["replace-files"] = "replace-files"
     title: str = "replace {names} on {node} with the snapshot's version"
     why: str = (
@@ -294,6 +383,7 @@ class StartEtcd(NodeStep):
     If `joins` is set, the member joins an existing cluster. `joins` maps the member names to their peer URLs.
     """
 
+    activity = StepActivity(Purpose.START, "start etcd on {nodes}")
     kind: Literal["start-etcd"] = "start-etcd"
     title: str = "start etcd on {node}{role}"
     check: str = "the etcd process is running. A later step checks that it serves requests"
@@ -307,6 +397,8 @@ class StartEtcd(NodeStep):
 class AwaitJoined(PlanStep):
     """Wait until a new member has joined the cluster. The cluster may still lack quorum afterward."""
 
+    activity = StepActivity(Purpose.START, "wait for the members")
+    is_wait = True
     kind: Literal["await-joined"] = "await-joined"
     title: str = "wait for {node} to join the cluster"
     why: str = "new members must join one at a time. If they start together, they wait for each other indefinitely"
@@ -333,6 +425,7 @@ class MemberStep(PlanStep):
 
 
 class RemoveMemberStep(MemberStep):
+    activity = StepActivity(Purpose.STOP, "remove the failed member")
     id_suffix_field = "member"
     title: str = "remove member {member} ({member_id}) from the cluster"
     why: str = "the member counts toward quorum until it is removed, and its ID must not be reused"
@@ -350,6 +443,7 @@ class RemoveMember(RemoveMemberStep):
 
 
 class UpdatePeerUrls(MemberStep):
+    activity = StepActivity(Purpose.START, "update the peer URLs")
     id_suffix_field = "member"
     kind: Literal["update-peer-urls"] = "update-peer-urls"
     title: str = "update the peer URLs of {member}"
@@ -361,6 +455,7 @@ class UpdatePeerUrls(MemberStep):
 
 
 class AddLearner(MemberStep):
+    activity = StepActivity(Purpose.START, "add a learner")
     id_suffix_field = "member"
     kind: Literal["add-learner"] = "add-learner"
     title: str = "add {member} as a learner"
@@ -372,6 +467,8 @@ class AddLearner(MemberStep):
 
 
 class PromoteLearner(MemberStep):
+    activity = StepActivity(Purpose.START, "wait for the members")
+    is_wait = True
     id_suffix_field = "member"
     kind: Literal["promote-learner"] = "promote-learner"
     title: str = "promote {member} to a voting member after it catches up"
@@ -390,6 +487,7 @@ class AwaitMembersStep(MemberStep):
     unreachable or remain learners.
     """
 
+    is_wait = True
     may_be_absent: tuple[str, ...] = ()
     deadline_seconds: float
 
@@ -397,6 +495,7 @@ class AwaitMembersStep(MemberStep):
 class AwaitCluster(AwaitMembersStep):
     """Wait until all members are running as voters, have the expected IDs and agree on a leader."""
 
+    activity = StepActivity(Purpose.START, "wait for the members")
     kind: Literal["await-cluster"] = "await-cluster"
     title: str = "wait for the members to become ready"
     why: str = "the members must connect to each other and elect a leader"
@@ -417,6 +516,7 @@ class AwaitCluster(AwaitMembersStep):
 
 
 class CompactHistoryStep(MemberStep):
+    activity = StepActivity(Purpose.REPAIR, "compact the keyspace")
     undo: str = "compaction cannot be undone, because it deletes old revisions. Current values are not affected"
 
 
@@ -430,6 +530,7 @@ class CompactHistory(CompactHistoryStep):
 class DefragmentMemberStep(MemberStep):
     """Base class for steps that defragment a member's database. The member does not respond in the meantime."""
 
+    activity = StepActivity(Purpose.REPAIR, "defragment")
     id_suffix_field = "member"
     why: str = (
         "a member does not respond during defragmentation, so members are defragmented one at a time, with the "
@@ -452,6 +553,7 @@ class DefragmentMember(DefragmentMemberStep):
 class DisarmAlarmsStep(MemberStep):
     """Base class for steps that disarm alarms that were restored with the data or whose cause has been fixed."""
 
+    activity = StepActivity(Purpose.ANY, "disarm alarms")
     title: str = "disarm any {alarm_kinds} alarm"
 
     @property
@@ -479,6 +581,7 @@ class VerifyClusterStep(MemberStep):
     The checks are limited to the information that the platform's API provides.
     """
 
+    activity = StepActivity(Purpose.VERIFY, "{title}")
     title: str = "verify the cluster"
     why: str = "the cluster could be running with incorrect data"
     lowest_revision: int
@@ -503,6 +606,7 @@ class VerifyJoinedMembers(MemberStep):
     Unlike `VerifyCluster`, this step uses the current revision, because the restored revision may be compacted.
     """
 
+    activity = StepActivity(Purpose.VERIFY, "{title}")
     kind: Literal["verify-members"] = "verify-members"
     title: str = "verify the cluster with all members"
     why: str = "the members that joined must have the same data as the verified members"
@@ -515,7 +619,27 @@ class VerifyJoinedMembers(MemberStep):
         return self.endpoints
 
 
+class RemoveAddresses(PlanStep):
+    """Delete stale API server addresses that have no lease and would therefore never expire.
+
+    API servers use these addresses to discover each other, so this step runs while all API servers are stopped. `keys`
+    lists the etcd keys to delete. A key is skipped if it has since been updated.
+    """
+
+    activity = StepActivity(Purpose.VERIFY)
+    kind: Literal["remove-addresses"] = "remove-addresses"
+    title: str = "remove the stale API server addresses from the restored data ({addresses})"
+    why: str = "these stale addresses never expire, so some in-cluster API requests would keep failing"
+    check: str = "the addresses are removed. A running API server registers its address again within 10 s"
+    keys: tuple[str, ...]
+    endpoint: str
+
+    def placeholder_values(self) -> dict[str, Any]:
+        return super().placeholder_values() | {"addresses": ", ".join(key.rpartition("/")[2] for key in self.keys)}
+
+
 class AcceptClusterId(PlanStep):
+    activity = StepActivity(Purpose.ANY)
     kind: Literal["accept-cluster-id"] = "accept-cluster-id"
     title: str = "register the new cluster ID {cluster_id} in the store"
     why: str = "new snapshots must be stored with the cluster's earlier snapshots"
@@ -525,6 +649,7 @@ class AcceptClusterId(PlanStep):
 
 
 class TakeSnapshot(PlanStep):
+    activity = StepActivity(Purpose.ANY, "take a {snapshot}")
     kind: Literal["take-snapshot"] = "take-snapshot"
     title: str = "take and verify a snapshot"
     check: str = "the snapshot is committed to the store and passes verification"
@@ -543,6 +668,8 @@ class ManualStep(PlanStep):
     here, and `recover resume` continues from the next step.
     """
 
+    activity = StepActivity(Purpose.MANUAL, "wait for a manual step")
+    changes_settings = True
     kind: Literal["by-hand"] = "by-hand"
     title: str = "manual step{place}: {task}"
     why: str = "etcd-dr cannot perform this step from this machine"
@@ -555,19 +682,37 @@ class ManualStep(PlanStep):
         return super().placeholder_values() | {"place": place, "task": task}
 
 
-class RemoveAddresses(PlanStep):
-    """Delete stale API server addresses that have no lease and would therefore never expire.
-
-    API servers use these addresses to discover each other, so this step runs while all API servers are stopped. `keys`
-    lists the etcd keys to delete. A key is skipped if it has since been updated.
-    """
-
-    kind: Literal["remove-addresses"] = "remove-addresses"
-    title: str = "remove the stale API server addresses from the restored data ({addresses})"
-    why: str = "these stale addresses never expire, so some in-cluster API requests would keep failing"
-    check: str = "the addresses are removed. A running API server registers its address again within 10 s"
-    keys: tuple[str, ...]
-    endpoint: str
-
-    def placeholder_values(self) -> dict[str, Any]:
-        return super().placeholder_values() | {"addresses": ", ".join(key.rpartition("/")[2] for key in self.keys)}
+CommonStep = (
+    Preflight
+    | FetchSnapshot
+    | FetchSurvivor
+    | ProtectWorkloads
+    | BuildData
+    | UploadSource
+    | CheckNewWrites
+    | StageData
+    | FenceWriters
+    | LiftFence
+    | StopEtcd
+    | CopyData
+    | SetDataAside
+    | PlaceData
+    | RestoreCompanions
+    | ReplaceFiles
+    | StartEtcd
+    | AwaitJoined
+    | RemoveMember
+    | UpdatePeerUrls
+    | AddLearner
+    | PromoteLearner
+    | AwaitCluster
+    | CompactHistory
+    | DefragmentMember
+    | DisarmAlarms
+    | VerifyCluster
+    | VerifyJoinedMembers
+    | RemoveAddresses
+    | AcceptClusterId
+    | TakeSnapshot
+    | ManualStep
+)

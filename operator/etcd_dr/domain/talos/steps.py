@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, Literal
 
 from pydantic import Field
@@ -13,7 +14,10 @@ from etcd_dr.domain.recovery.steps import (
     DisarmAlarmsStep,
     NodeStep,
     PlanStep,
+    PreflightStep,
+    Purpose,
     RemoveMemberStep,
+    StepActivity,
     VerifyClusterStep,
 )
 
@@ -31,6 +35,7 @@ class TalosRemoveMember(RemoveMemberStep):
 class TalosAwaitMembers(AwaitMembersStep):
     """Wait for the nodes to join. Talos adds them as learners and promotes them one at a time."""
 
+    activity = StepActivity(Purpose.START, "{title}")
     uses_machine_api = True
     kind: Literal["talos-await-members"] = "talos-await-members"
     title: str = "wait for {nodes} to join the cluster"
@@ -106,8 +111,12 @@ class TalosVerifyCluster(VerifyClusterStep):
     def contact_points(self) -> tuple[str, ...]:
         return self.nodes
 
+    @property
+    def affected_nodes(self) -> tuple[str, ...]:
+        return self.nodes
 
-class TalosPreflight(PlanStep):
+
+class TalosPreflight(PreflightStep):
     """Check that every Talos node is ready for the recovery.
 
     Each node must accept the os:admin role, have the machine type `controlplane`, and have a synchronized clock and
@@ -130,10 +139,15 @@ class TalosPreflight(PlanStep):
     local_bytes_needed: int = 0
     etcdutl_minor: str | None = None
 
+    @property
+    def affected_nodes(self) -> tuple[str, ...]:
+        return self.nodes
+
 
 class TalosCompareConfigs(PlanStep):
     """Compare the current or planned machine configurations with each other and the data. This step is read-only."""
 
+    activity = StepActivity(Purpose.ANY, "run checks")
     kind: Literal["talos-compare-configs"] = "talos-compare-configs"
     title: str = "check the machine configurations"
     why: str = "with other secrets, etcd would be healthy, but Kubernetes could not use its data"
@@ -152,6 +166,7 @@ class TalosCompareConfigs(PlanStep):
 class TalosCopyData(NodeStep):
     """Copy each file in /var/lib/etcd from a node to this machine, and inspect the database."""
 
+    activity = StepActivity(Purpose.STOP, "copy the old data")
     kind: Literal["talos-copy-data"] = "talos-copy-data"
     title: str = "copy /var/lib/etcd from {node} to this machine"
     why: str = (
@@ -186,6 +201,7 @@ class TalosConfigStep(NodeStep):
 class TalosCheckConfig(TalosConfigStep):
     """Let Talos validate the configuration in a dry run. This step is read-only."""
 
+    activity = StepActivity(Purpose.ANY, "run checks")
     kind: Literal["talos-check-config"] = "talos-check-config"
     title: str = "check that {machine} accepts the machine configuration"
     why: str = "Talos validates the configuration against its version and the machine before any node is changed"
@@ -193,10 +209,15 @@ class TalosCheckConfig(TalosConfigStep):
 
 
 class TalosApplyConfig(TalosConfigStep):
+    activity = StepActivity(Purpose.ANY, "set up {nodes}")
     kind: Literal["talos-apply-config"] = "talos-apply-config"
     title: str = "apply the machine configuration to {machine} and wait for it to boot"
     why: str = "{source} makes the machine a control-plane node of this cluster"
     check: str = "the node authenticates with the cluster's CA, and its etcd service has started or waits for a cluster"
+
+    @property
+    def moves(self) -> dict[str, str]:
+        return {self.moves_from: self.node} if self.moves_from else {}
 
 
 class TalosWipe(NodeStep):
@@ -205,6 +226,8 @@ class TalosWipe(NodeStep):
     The step never requests a graceful reset and never wipes the entire disk.
     """
 
+    activity = StepActivity(Purpose.INSTALL, "wipe and reboot {nodes}")
+    removes_data = True
     kind: Literal["talos-wipe"] = "talos-wipe"
     title: str = "wipe {labels} on {node} and reboot the node"
     why: str = (
@@ -215,6 +238,8 @@ class TalosWipe(NodeStep):
 
 
 class TalosAwaitReady(PlanStep):
+    activity = StepActivity(Purpose.INSTALL, "wait for the nodes")
+    is_wait = True
     kind: Literal["talos-await-ready"] = "talos-await-ready"
     title: str = "wait for all nodes to be ready for bootstrap"
     why: str = (
@@ -236,6 +261,7 @@ class TalosBootstrap(PlanStep):
     because both can have the same IDs.
     """
 
+    activity = StepActivity(Purpose.START, "bootstrap {nodes}")
     kind: Literal["talos-bootstrap"] = "talos-bootstrap"
     title: str = "upload the prepared snapshot to {node} and bootstrap the cluster"
     why: str = "only one node is bootstrapped, because a second bootstrap would create a second cluster"
@@ -250,9 +276,37 @@ class TalosBootstrap(PlanStep):
     others: tuple[str, ...] = ()
     deadline_seconds: float
 
+    @property
+    def installed_member(self) -> str:
+        return self.member
+
 
 class TalosReboot(NodeStep):
+    activity = StepActivity(Purpose.START, "reboot {nodes}")
     kind: Literal["talos-reboot"] = "talos-reboot"
     title: str = "reboot {node}"
     why: str = "the Talos API cannot start etcd directly, but Talos starts etcd at boot"
     check: str = "the node has a new boot ID"
+
+
+TalosStep = (
+    TalosRemoveMember
+    | TalosAwaitMembers
+    | TalosCompactHistory
+    | TalosDefragmentMember
+    | TalosDisarmAlarms
+    | TalosVerifyCluster
+    | TalosPreflight
+    | TalosCompareConfigs
+    | TalosCopyData
+    | TalosCheckConfig
+    | TalosApplyConfig
+    | TalosWipe
+    | TalosAwaitReady
+    | TalosBootstrap
+    | TalosReboot
+)
+
+
+def config_steps(steps: Iterable[PlanStep]) -> list[TalosApplyConfig]:
+    return [step for step in steps if isinstance(step, TalosApplyConfig)]
