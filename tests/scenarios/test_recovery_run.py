@@ -36,8 +36,8 @@ from etcd_dr.ports.codec import Encoder
 from etcd_dr.workflows.clusters import read_marker
 from etcd_dr.workflows.journal.lock import acquire_lock
 from etcd_dr.workflows.journal.status import read_recoveries, read_recovery
-from etcd_dr.workflows.recovery.execution import RecoveryStepDependencies
 from etcd_dr.workflows.recovery.run import abort_recovery, run_plan
+from etcd_dr.workflows.recovery.toolset import RecoveryToolset
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from fakes.signers import SigningUser, make_signatures
 
@@ -156,7 +156,7 @@ def test_report_asks_to_sign_the_new_snapshot_if_the_signing_key_is_missing(reco
 class InvalidRecipientTools:
     """Step dependencies that fail to create an encoder."""
 
-    def __init__(self, tools: RecoveryStepDependencies) -> None:
+    def __init__(self, tools: RecoveryToolset) -> None:
         self._tools = tools
 
     def __getattr__(self, name: str) -> Any:

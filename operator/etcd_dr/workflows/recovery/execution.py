@@ -15,7 +15,7 @@ from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import UnionType
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
 from etcd_dr.domain.cluster import parse_etcd_id
 from etcd_dr.domain.digest import Digest
@@ -40,17 +40,15 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.control_plane import ControlPlane, FencingNode, KubeletNode, Node
 from etcd_dr.ports.etcd import AdminConnector, EtcdAdmin, EtcdConnector, EtcdMember
-from etcd_dr.ports.files import FileSink, JournalStore, PartialFile, Workspace, Workspaces, atomic_file
+from etcd_dr.ports.files import JournalStore, PartialFile, Workspace, Workspaces, atomic_file
 from etcd_dr.ports.kubeadm import KubeadmNode
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
 from etcd_dr.ports.pods import Volumes
-from etcd_dr.ports.programs import Restorer
 from etcd_dr.ports.talos import TalosAdmin, TalosFleet
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.reconnect import repeat_if_dropped
-from etcd_dr.workflows.snapshots.commit import StoreCheckDependencies
-from etcd_dr.workflows.snapshots.take import TakeSnapshotDependencies
+from etcd_dr.workflows.recovery.toolset import RecoveryToolset
 from etcd_dr.workflows.store_writes import with_more_stores
 
 _GIB = 1 << 30
@@ -64,17 +62,6 @@ _MIN_USUAL_WAIT_SECONDS = 60.0
 _MAX_USUAL_WAIT_SECONDS = 180.0
 
 ResultT = TypeVar("ResultT")
-
-
-class RecoveryStepDependencies(TakeSnapshotDependencies, StoreCheckDependencies, Protocol):
-    @property
-    def files(self) -> FileSink: ...
-
-    @property
-    def restorer(self) -> Restorer: ...
-
-    def with_archive(self, archive: Archive) -> RecoveryStepDependencies:
-        """Return the same dependencies for another store."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,7 +135,7 @@ class RecoveryPorts:
         complete_report_command: Adds options to a command in the report of a plan that has finished.
     """
 
-    tools: RecoveryStepDependencies
+    tools: RecoveryToolset
     etcd: AdminConnector | None
     pause: Pause
     journal: JournalStore
