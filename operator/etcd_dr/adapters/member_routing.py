@@ -1,51 +1,69 @@
-"""Resolves connection settings and network routes for etcd members, including those running in pods."""
+"""Resolves the connection settings and the network routes of etcd members.
+
+A platform that can discover them implements `MemberRouter` in `adapters/<platform>/members.py`.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from etcd_dr.adapters.connections import Endpoint, TunneledEtcd, parse_endpoint
-from etcd_dr.config.connections import EtcdInPods, EtcdSection
+from etcd_dr.config.connections import EtcdSection
+from etcd_dr.domain.cluster import Member
+from etcd_dr.domain.platforms import load_implementation
 
-if TYPE_CHECKING:
-    from etcd_dr.adapters.kubeadm.members import KubeadmMembers
-    from etcd_dr.adapters.pods.members import StatefulSetMembers
-
-
-def statefulset_members(section: EtcdSection) -> StatefulSetMembers | None:
-    """Return the members of the configured StatefulSet, or None if etcd does not run in a StatefulSet.
-
-    The first call reads the StatefulSet from the Kubernetes API.
-    """
-    if not isinstance(section, EtcdInPods):
-        return None
-    from etcd_dr.adapters.pods.members import get_shared_members  # noqa: PLC0415 - kubernetes is slow to import
-
-    return get_shared_members(section)
+ListMembers = Callable[[str], Sequence[Member]]
+"""Returns the member list that an endpoint reports, or an empty list if the endpoint does not respond."""
 
 
-def kubeadm_members(section: EtcdSection) -> KubeadmMembers | None:
-    """Return the members that this kubeadm node leads to, or None if no setting has to be read from the node."""
-    if not section.kubeadm or (section.endpoints and section.cacert and section.cert):
-        return None
-    from etcd_dr.adapters.kubeadm.members import get_kubeadm_members  # noqa: PLC0415 - yaml is slow to import
+class MemberRoutes:
+    """The addresses, credentials and routes of one cluster's members. By default, they are the configured ones."""
 
-    return get_kubeadm_members(section)
+    def __init__(self, configured: EtcdSection) -> None:
+        self._configured = configured
+
+    def section(self) -> EtcdSection:
+        """Return the settings, including discovered values. Raises ConfigError or MemberNotAsked if discovery failed."""
+        return self._configured
+
+    def endpoints(self, list_members: ListMembers) -> tuple[str, ...]:
+        """Return the members' client URLs. Only the first call may wait for the members to respond."""
+        return self._configured.endpoints
+
+    def locate(self, endpoint: Endpoint) -> Endpoint:
+        """Return the endpoint with the alias or the tunnel through which this machine reaches it."""
+        if isinstance(self._configured, TunneledEtcd):
+            return replace(endpoint, tunnel=self._configured.tunnel_to(endpoint))
+        return endpoint
+
+    @property
+    def is_forwarded(self) -> bool:
+        """Whether connections go through a tunnel, and therefore take longer to open."""
+        return isinstance(self._configured, TunneledEtcd)
+
+    def raise_if_undiscovered(self) -> None:
+        """Raise ConfigError or MemberNotAsked if the settings refer to a cluster by a name that cannot be found."""
+
+
+class MemberRouter:
+    """Finds the routes to the members on one platform."""
+
+    def find_routes(self, section: EtcdSection) -> MemberRoutes:
+        """Return the routes. Every connection calls this method, so discovered routes must be cached."""
+        return MemberRoutes(section)
+
+
+def member_routes(section: EtcdSection) -> MemberRoutes:
+    """Return the routes to the members. The first call for a cluster may wait for the platform's API."""
+    router = load_implementation(section.discovery_platform, "members", MemberRouter, layer="adapters")
+    return router.find_routes(section)
 
 
 def resolve_etcd_settings(section: EtcdSection) -> EtcdSection:
-    """Return the connection settings, with unset values filled in from the StatefulSet or the kubeadm node.
-
-    Raises ConfigError or MemberNotAsked if discovery failed.
-    """
-    members = statefulset_members(section) or kubeadm_members(section)
-    return section if members is None else members.section()
+    """Return the settings, including discovered values. Raises ConfigError or MemberNotAsked if discovery failed."""
+    return member_routes(section).section()
 
 
 def resolve_endpoint(section: EtcdSection, url: str) -> Endpoint:
-    members = statefulset_members(section)
-    endpoint = parse_endpoint(url)
-    if isinstance(section, TunneledEtcd):
-        return replace(endpoint, tunnel=section.tunnel_to(endpoint))
-    return endpoint if members is None else members.locate(endpoint)
+    return member_routes(section).locate(parse_endpoint(url))

@@ -34,7 +34,7 @@ from etcd_dr.domain.status import ClusterOverview, report_without_members
 from etcd_dr.errors import Cancelled, EtcdDrError, Failure, MemberUnreachable, NodeError
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.health import make_health_monitor, node_access
-from etcd_dr.wiring.members import check_members, connect_etcd, member_timeout_seconds
+from etcd_dr.wiring.members import check_members, connect_etcd, member_timeout_seconds, member_wiring
 from etcd_dr.wiring.recovery import find_differences
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.archive import Archive
@@ -141,11 +141,10 @@ def _check_webhooks(target: Target, context: Context, monitor: HealthMonitor, fa
     if target.etcd is None or check is None or not check.quorum.verdict.has_quorum:
         return []
     connector = connect_etcd(target.etcd, context)
-    serving = [observed.endpoint for observed in check.observation.endpoints if observed.quorum_read.is_known]
     expects = facts.newest.expects if facts.newest is not None else None
     relaxed = read_relaxed_webhooks(
         connector,
-        serving if target.talos is None else connector.endpoints,
+        member_wiring(target).readable_endpoints(check.observation, connector),
         is_kubernetes=bool(expects and expects.is_kubernetes),
         deadline=member_timeout_seconds(target, target.health, "timeout"),
     )

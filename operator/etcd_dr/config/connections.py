@@ -72,6 +72,12 @@ class EtcdSection(Section):
         is_plain = self.endpoints and not any(endpoint.startswith("https:") for endpoint in self.endpoints)
         return self.insecure_skip_tls_verify and not is_plain
 
+    @property
+    def discovery_platform(self) -> str:
+        """The platform that supplies the omitted settings, or an empty string if the settings are used as they are."""
+        is_complete = self.endpoints and self.cacert and self.cert
+        return "static-pod" if self.kubeadm and not is_complete else ""
+
 
 def _check_endpoint(endpoint: str) -> None:
     if corrected := suggest_ipv6_brackets(endpoint):
@@ -273,6 +279,10 @@ class EtcdInPods(EtcdSection):
     """Connection settings for etcd in a StatefulSet. Omitted settings are read from the StatefulSet on first use."""
 
     pods: PodsSection = Field(exclude=True)
+
+    @property
+    def discovery_platform(self) -> str:
+        return "pods"
 
 
 class ControlPlaneSection(Section):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Sequence
+from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -26,11 +27,10 @@ from etcd_dr.errors import (
 from etcd_dr.ports.context import Clock, Context
 from etcd_dr.ports.etcd import EtcdConnector, MemberProbe
 from etcd_dr.ports.files import ScratchSpace
-from etcd_dr.wiring.talos.members import talos_nodes
+from etcd_dr.wiring.platforms import load_wiring, node_wiring
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
-    from etcd_dr.adapters.pods.members import StatefulSetMembers
     from etcd_dr.adapters.talos.members import TalosNodes
     from etcd_dr.domain.snapshots.mass_deletion import MassDeletionThresholds
     from etcd_dr.ports.control_plane import ControlPlane
@@ -40,27 +40,48 @@ if TYPE_CHECKING:
 _FORWARDED_SECONDS = 8.0
 
 
+@dataclass(frozen=True, slots=True)
+class MemberAccess:
+    """The connections through which a health check observes the members."""
+
+    probe: MemberProbe
+    connector: EtcdConnector
+
+
+class MemberWiring:
+    """Connects to the members through etcd's API. A platform with its own API overrides it in its `members` module."""
+
+    def connect(self, target: Target, context: Context, *, for_snapshots: bool) -> EtcdConnector:
+        return connect_etcd(target.require_etcd(), context)
+
+    def open_access(self, target: Target, context: Context) -> MemberAccess:
+        from etcd_dr.adapters.member_probe import HttpMemberProbe
+
+        probe = HttpMemberProbe(target.require_etcd(), clock=context.clock)
+        return MemberAccess(probe, connect_members(target, context))
+
+    def readable_endpoints(self, observation: Observation, etcd: EtcdConnector) -> Sequence[str]:
+        """Return the endpoints of etcd's API that may serve reads, according to a health check."""
+        return [observed.endpoint for observed in observation.endpoints if observed.quorum_read.is_known]
+
+
+def member_wiring(target: Target) -> MemberWiring:
+    return load_wiring(target.access_platform, "members", MemberWiring)
+
+
 def connect_etcd(section: EtcdSection, context: Context) -> GrpcEtcdConnector:
     from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 
     return GrpcEtcdConnector(section, clock=context.clock)
 
 
-def connect_members(
-    target: Target, context: Context, *, for_snapshots: bool = False, nodes: TalosNodes | None = None
-) -> EtcdConnector:
+def connect_members(target: Target, context: Context, *, for_snapshots: bool = False) -> EtcdConnector:
     """Return a connector for the cluster's members. Raises ConfigError if no members are configured.
 
-    If both Talos and the etcd API are configured, database hashes come from the etcd API. `for_snapshots` allows taking
-    snapshots even if Talos denies access to the member's status. The health check still reports the missing permission.
+    `for_snapshots` allows taking snapshots even if the platform denies access to the member's status. The health check
+    still reports the missing permission.
     """
-    if target.talos is None:
-        return connect_etcd(target.require_etcd(), context)
-    from etcd_dr.adapters.talos.members import TalosConnector
-
-    etcd = connect_etcd(target.etcd, context) if target.etcd is not None else None
-    scratch = make_scratch(target) if target.talos.compare_copies and etcd is None else None
-    return TalosConnector(nodes or talos_nodes(target.talos, context), etcd, scratch, is_lenient=for_snapshots)
+    return member_wiring(target).connect(target, context, for_snapshots=for_snapshots)
 
 
 def check_members(target: Target, context: Context) -> None:
@@ -80,7 +101,7 @@ def make_scratch(target: Target) -> ScratchSpace:
 
 
 class EmptyClusterObserver:
-    """A stand-in observer for a cluster that has external backups but no etcd or Talos endpoints."""
+    """A stand-in observer for a cluster that has external backups but no configured members."""
 
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
@@ -90,48 +111,44 @@ class EmptyClusterObserver:
 
 
 def cluster_observer(
-    target: Target, context: Context, *, total_seconds: float | None = None, nodes: TalosNodes | None = None
+    target: Target,
+    context: Context,
+    *,
+    total_seconds: float | None = None,
+    nodes: TalosNodes | None = None,
+    access: MemberAccess | None = None,
 ) -> ClusterObserver:
     from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 
-    probe: MemberProbe
-    if target.talos is not None:
-        from etcd_dr.adapters.talos.members import TalosMemberProbe
+    if nodes is not None:
+        from etcd_dr.wiring.talos.members import talos_member_access
 
-        nodes = nodes or talos_nodes(target.talos, context, shares_connections=True)
-        probe = TalosMemberProbe(nodes)
-    else:
-        from etcd_dr.adapters.member_probe import HttpMemberProbe
-
-        probe = HttpMemberProbe(target.require_etcd(), clock=context.clock)
+        access = talos_member_access(target, context, nodes)
+    access = access or member_wiring(target).open_access(target, context)
     options = ObserveOptions(
         deadline_seconds=member_timeout_seconds(target, target.health, "timeout"),
         connects_slowly=_is_forwarded(target),
         http_urls=target.health.http_urls,
         total_seconds=total_seconds,
     )
-    return ClusterObserver(connect_members(target, context, nodes=nodes), probe, clock=context.clock, options=options)
-
-
-def _pod_members(target: Target) -> StatefulSetMembers | None:
-    from etcd_dr.adapters.member_routing import statefulset_members
-
-    return statefulset_members(target.etcd) if target.etcd is not None else None
+    return ClusterObserver(access.connector, access.probe, clock=context.clock, options=options)
 
 
 def require_statefulset(target: Target) -> None:
-    """Raise ConfigError or MemberNotAsked if etcd runs in pods and their StatefulSet cannot be found.
+    """Raise ConfigError or MemberNotAsked if the target refers to a cluster by a name that cannot be found.
 
-    This prevents a mistyped name from being reported as a lost cluster.
+    This prevents a mistyped name, such as that of a StatefulSet, from being reported as a lost cluster.
     """
-    if (pods := _pod_members(target)) is not None:
-        pods.raise_if_undiscovered()
+    from etcd_dr.adapters.member_routing import member_routes
+
+    if target.etcd is not None:
+        member_routes(target.etcd).raise_if_undiscovered()
 
 
 def _is_forwarded(target: Target) -> bool:
-    from etcd_dr.adapters.connections import TunneledEtcd
+    from etcd_dr.adapters.member_routing import member_routes
 
-    return isinstance(target.etcd, TunneledEtcd) or ((pods := _pod_members(target)) is not None and pods.is_forwarded)
+    return target.etcd is not None and member_routes(target.etcd).is_forwarded
 
 
 def member_timeout_seconds(target: Target, section: Section, key: str) -> float:
@@ -170,10 +187,7 @@ def mass_deletion_thresholds(target: Target) -> MassDeletionThresholds | None:
 
 
 def key_counter(target: Target, context: Context) -> KeyCounter | None:
-    """Return a key counter, or None if the etcd API is not configured.
-
-    The etcd API is required, because keys cannot be counted through the Talos API.
-    """
+    """Return a key counter, or None if the etcd API is not configured. No other API can count keys."""
     from etcd_dr.workflows.health.count_keys import KeyCounter
 
     if target.etcd is None:
@@ -188,15 +202,4 @@ def key_counter(target: Target, context: Context) -> KeyCounter | None:
 
 def open_control_plane(target: Target, context: Context) -> ControlPlane:
     """Return a `ControlPlane` that provides access to the cluster's nodes. The caller must close it."""
-    from etcd_dr.wiring.platforms import open_nodes
-
-    section = target.require_control_plane()
-    if section.active_pods is None:
-        return open_nodes(section, context.cancellation)
-    from etcd_dr.adapters.pods import control_plane as pods
-
-    control_plane = pods.open_nodes(section, context.cancellation)
-    control_plane.uses_port_forward = lambda: (
-        (members := _pod_members(target)) is not None and members.uses_port_forward()
-    )
-    return control_plane
+    return node_wiring(target.require_control_plane().platform).open_control_plane(target, context)

@@ -2,25 +2,17 @@
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import TYPE_CHECKING, TypeVar
 
 from etcd_dr.config.connections import ControlPlaneSection
+from etcd_dr.config.target import Target
 from etcd_dr.domain.platforms import load_implementation
-from etcd_dr.ports.context import Cancellation
+from etcd_dr.ports.context import Cancellation, Context
 
-if TYPE_CHECKING:  # these modules load the yaml and kubernetes libraries
-    from etcd_dr.adapters.nodes.node import NodeGroup
-    from etcd_dr.adapters.pods.control_plane import StatefulSetControlPlane
+if TYPE_CHECKING:
+    from etcd_dr.ports.control_plane import ControlPlane
 
 _InterfaceT = TypeVar("_InterfaceT")
-
-_NODE_MODULES = {
-    "local": "etcd_dr.adapters.nodes.local",
-    "pods": "etcd_dr.adapters.pods.control_plane",
-    "static-pod": "etcd_dr.adapters.kubeadm.static_pod",
-    "systemd": "etcd_dr.adapters.systemd.service",
-}
 
 
 def load_wiring(platform: str, module: str, interface: type[_InterfaceT]) -> _InterfaceT:
@@ -28,12 +20,21 @@ def load_wiring(platform: str, module: str, interface: type[_InterfaceT]) -> _In
     return load_implementation(platform, module, interface, layer="wiring")
 
 
-def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> NodeGroup | StatefulSetControlPlane:
-    """Return the configured nodes without connecting to them. The caller must close the result.
+class NodeWiring:
+    """Opens the nodes of a `control_plane` section. Each configurable platform implements it in its `nodes` module."""
 
-    The platform module is imported on demand, because the kubernetes library takes about a second to load and ssh nodes
-    do not need it.
-    """
-    module = import_module(_NODE_MODULES[section.platform])
-    control_plane: NodeGroup | StatefulSetControlPlane = module.open_nodes(section, cancellation)
-    return control_plane
+    def open_nodes(self, section: ControlPlaneSection, cancellation: Cancellation) -> ControlPlane:
+        raise NotImplementedError
+
+    def open_control_plane(self, target: Target, context: Context) -> ControlPlane:
+        """Open the nodes for an operation that also connects to the target's members."""
+        return self.open_nodes(target.require_control_plane(), context.cancellation)
+
+
+def node_wiring(platform: str) -> NodeWiring:
+    return load_wiring(platform, "nodes", NodeWiring)
+
+
+def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> ControlPlane:
+    """Return the configured nodes without connecting to them. The caller must close the result."""
+    return node_wiring(section.platform).open_nodes(section, cancellation)

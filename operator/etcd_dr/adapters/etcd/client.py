@@ -30,7 +30,7 @@ from etcd_dr.adapters.etcd.history import MAX_HISTORY_BYTES, MemberHistory
 from etcd_dr.adapters.etcd.keys_errors import MAX_KEY_RESPONSE_BYTES
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from etcd_dr.adapters.etcd.snapshot_stream import GrpcSnapshotStream
-from etcd_dr.adapters.member_routing import kubeadm_members, statefulset_members
+from etcd_dr.adapters.member_routing import member_routes
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.cluster import Alarm, KeyCount, Member, MemberList, MemberStatus
 from etcd_dr.domain.database import HashKv
@@ -252,16 +252,13 @@ class GrpcEtcdConnector:
     def __init__(self, section: EtcdSection, *, clock: Clock) -> None:
         self._section = section
         self._clock = clock
-        self._pods = statefulset_members(section)
-        self._kubeadm = kubeadm_members(section)
-        if self._kubeadm is not None:  # Find the members now, so that it does not count against a later timeout.
-            self._kubeadm.endpoints(self._try_list_members)
+        self._routes = member_routes(section)
+        # Find the members now, so that it does not count against a later timeout.
+        self._routes.endpoints(self._try_list_members)
 
     @property
     def endpoints(self) -> Sequence[str]:
-        if self._pods is not None:
-            return self._pods.endpoints
-        return self._section.endpoints if self._kubeadm is None else self._kubeadm.endpoints(self._try_list_members)
+        return self._routes.endpoints(self._try_list_members)
 
     def _try_list_members(self, endpoint: str) -> Sequence[Member]:
         """Return the endpoint's member list. Errors are ignored here, because the next request reports them."""

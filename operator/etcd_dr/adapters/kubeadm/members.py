@@ -21,6 +21,7 @@ from functools import cache
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from etcd_dr.adapters.member_routing import ListMembers, MemberRouter, MemberRoutes
 from etcd_dr.adapters.node_mounts import locate_node_path, node_files_root
 from etcd_dr.concurrency import run_all, start_task
 from etcd_dr.config.connections import EtcdSection
@@ -32,9 +33,6 @@ from etcd_dr.domain.snapshots.static_pod_files import Container, parse_static_po
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import hint
-
-ListMembers = Callable[[str], Sequence[Member]]
-"""Returns the member list that an endpoint reports, or an empty list if the endpoint does not respond."""
 
 _REFRESH_SECONDS = 15.0
 _MAX_ADDRESSES = 16
@@ -53,14 +51,22 @@ class _NodeSettings:
     key: str = f"{DEFAULT_CERTIFICATES_DIRECTORY}/etcd/healthcheck-client.key"
 
 
+class KubeadmRouter(MemberRouter):
+    def find_routes(self, section: EtcdSection) -> MemberRoutes:
+        return _cached_members(section)
+
+
+IMPLEMENTATION = KubeadmRouter()
+
+
 @cache
-def get_kubeadm_members(configured: EtcdSection) -> KubeadmMembers:
+def _cached_members(configured: EtcdSection) -> KubeadmMembers:
     """Return the members for these settings. All callers in this process share them."""
     address_file = Path(tempfile.gettempdir()) / f"etcd-dr-members-{os.geteuid()}"
     return KubeadmMembers(configured, manifests=Path(MANIFESTS_DIRECTORY), address_file=address_file)
 
 
-class KubeadmMembers:
+class KubeadmMembers(MemberRoutes):
     """A thread-safe view of the members. Configured endpoints and certificates take precedence."""
 
     def __init__(
@@ -71,7 +77,7 @@ class KubeadmMembers:
         address_file: Path,
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._configured = configured
+        super().__init__(configured)
         self._manifests = manifests
         self._address_file = address_file
         self._monotonic = monotonic

@@ -24,6 +24,7 @@ from functools import cache, cached_property
 
 from etcd_dr.adapters.connections import Endpoint, parse_endpoint
 from etcd_dr.adapters.etcd_settings import EtcdConfigFile, EtcdSettings
+from etcd_dr.adapters.member_routing import ListMembers, MemberRouter, MemberRoutes
 from etcd_dr.adapters.pods.port_forward import PortForward
 from etcd_dr.adapters.pods.secrets import CredentialFinder
 from etcd_dr.adapters.pods.statefulset import StatefulSetApi, open_statefulset
@@ -40,6 +41,14 @@ _DIRECT_PROBE_SECONDS = 1.0
 _FORWARD_DIAL_TIMEOUT = timedelta(seconds=8)  # three handshakes: API server, kubelet and etcd
 _MAX_LISTED_STATEFULSETS = 20
 _cache_lock = threading.Lock()
+
+
+class StatefulSetRouter(MemberRouter):
+    def find_routes(self, section: EtcdSection) -> MemberRoutes:
+        return get_shared_members(section) if isinstance(section, EtcdInPods) else super().find_routes(section)
+
+
+IMPLEMENTATION = StatefulSetRouter()
 
 
 def get_shared_members(configured: EtcdInPods) -> StatefulSetMembers:
@@ -66,20 +75,20 @@ class _MemberDiscovery:
     hosts: Mapping[str, str] = field(default_factory=dict)
 
 
-class StatefulSetMembers:
+class StatefulSetMembers(MemberRoutes):
     """A thread-safe view of the etcd members in a StatefulSet. The constructor reads the StatefulSet."""
 
     def __init__(self, configured: EtcdInPods, *, monotonic: Callable[[], float] = time.monotonic) -> None:
-        self._configured = configured
+        super().__init__(configured)
+        self._pods = configured.pods
         self._monotonic = monotonic
         self._tasks = UniqueTasks()
         self._is_direct = False
         self._discovery = _MemberDiscovery(configured)
         self.refresh()
 
-    @property
-    def endpoints(self) -> tuple[str, ...]:
-        return self._current_discovery().section.endpoints or (f"statefulset/{self._configured.pods.statefulset}",)
+    def endpoints(self, list_members: ListMembers) -> tuple[str, ...]:
+        return self._current_discovery().section.endpoints or (f"statefulset/{self._pods.statefulset}",)
 
     def section(self) -> EtcdSection:
         """Return the etcd connection settings, including the values discovered from the StatefulSet.
@@ -149,7 +158,7 @@ class StatefulSetMembers:
     @cached_property
     def _api(self) -> StatefulSetApi:
         try:
-            return open_statefulset(self._configured.pods)
+            return open_statefulset(self._pods)
         except ConfigError as error:
             error.next_step = (
                 "Use KUBECONFIG or --pods-kubeconfig FILE to specify a kubeconfig that works with kubectl. To "
@@ -237,7 +246,7 @@ class StatefulSetMembers:
                 "For the required permissions, see `etcd-dr docs pod-support/permissions`.",
             )
         return MemberNotAsked(
-            f"cannot read StatefulSet {self._configured.pods.statefulset} to discover its members: {error.message}",
+            f"cannot read StatefulSet {self._pods.statefulset} to discover its members: {error.message}",
             subject=error.subject,
             next_step=hint(
                 next_step,

@@ -391,7 +391,7 @@ def test_follows_changes_and_keeps_the_last_state_while_the_api_is_unavailable(a
     api.failures.clear()
     api.spec["replicas"] = 5
     now[0] += 60
-    eventually(lambda: len(members.endpoints) == 5)
+    eventually(lambda: len(members.endpoints(lambda _url: ())) == 5)
     api.put_secret("server", ca=b"rotated")
     members.refresh()
     api.secrets.clear()

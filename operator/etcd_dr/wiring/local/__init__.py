@@ -1,0 +1,1 @@
+"""Builds the adapters for a test cluster on this machine."""

@@ -1,0 +1,17 @@
+"""Opens the nodes of a test cluster on this machine."""
+
+from __future__ import annotations
+
+from etcd_dr.adapters.nodes.local import open_nodes
+from etcd_dr.config.connections import ControlPlaneSection
+from etcd_dr.ports.context import Cancellation
+from etcd_dr.ports.control_plane import ControlPlane
+from etcd_dr.wiring.platforms import NodeWiring
+
+
+class LocalNodeWiring(NodeWiring):
+    def open_nodes(self, section: ControlPlaneSection, cancellation: Cancellation) -> ControlPlane:
+        return open_nodes(section, cancellation)
+
+
+IMPLEMENTATION = LocalNodeWiring()
