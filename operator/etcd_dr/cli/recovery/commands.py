@@ -40,6 +40,7 @@ from etcd_dr.cli.recovery.parameters import (
     verbose_option,
 )
 from etcd_dr.cli.recovery.planned_nodes import find_unfinished_plan, hints_for_remaining_nodes
+from etcd_dr.cli.recovery.platform import recovery_cli
 from etcd_dr.cli.recovery.progress import show_progress
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.restore import open_dialog
@@ -50,7 +51,6 @@ from etcd_dr.cli.recovery.result_pages import (
 )
 from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
-from etcd_dr.cli.talos.new_machines import confirm_new_fingerprints
 from etcd_dr.documents.recovery import (
     AssessmentDocument,
     CurrentQuorumDocument,
@@ -58,8 +58,6 @@ from etcd_dr.documents.recovery import (
     RecoveryStatusDocument,
     ReleasedLockDocument,
 )
-from etcd_dr.domain.kubeadm.steps import CheckMachines
-from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.journal import (
     MAX_PLAN_BYTES,
@@ -412,7 +410,9 @@ def resume(invocation: Invocation, options: RecoverResumeOptions) -> int:
         prior_progress = JournalProgress.of(ports.journal.entries(recovery_id))
         fingerprints = {}
         if invocation.stdin.isatty():
-            fingerprints = confirm_new_fingerprints(prompter, recovery_plan, ports, done=prior_progress.done)
+            fingerprints = recovery_cli(recovery_plan.platform).confirm_changed_identities(
+                prompter, recovery_plan, ports, done=prior_progress.done
+            )
         with (
             hints_for_remaining_nodes(invocation, lambda: recovery_plan),
             show_progress(
@@ -491,18 +491,7 @@ def abort(invocation: Invocation, options: RecoverAbortOptions) -> int:
             return 0
         recovery_plan = require_plan(recovery_id, ports.journal)
         session.require_nodes(recovery_plan)
-        message = (
-            f"aborting recovery {recovery_id} moves the old data back into place. The cluster loses all writes made "
-            "since the recovery started. Those writes are not deleted from disk, because the current data "
-            "directories are only moved aside"
-        )
-        if get_platform(recovery_plan.platform).has_machine_api:
-            message = (
-                f"aborting recovery {recovery_id} stops it at the current step. Changes to Talos nodes, including "
-                "wipes, cannot be undone"
-            )
-        elif any(isinstance(step, CheckMachines) for step in recovery_plan.steps):
-            message += ". The new machines become blank again"
+        message = recovery_cli(recovery_plan.platform).describe_abort(recovery_plan)
         confirm(invocation, message, cluster=recovery_plan.cluster, yes=options.yes, preview_hint=check_hint)
         with show_progress(_progress_screen(invocation), recovery_plan, verbose=options.verbose) as progress:
             ports = replace(ports, on_wait=progress.note_wait)

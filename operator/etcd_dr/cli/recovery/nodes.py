@@ -11,12 +11,13 @@ from etcd_dr.cli.detection import combine_errors, detect_for_recovery, managed_c
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen, draw
 from etcd_dr.cli.recovery.api_servers import discover_api_servers, separate_api_servers
+from etcd_dr.cli.recovery.platform import recovery_cli
 from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
-from etcd_dr.cli.talos.new_machines import find_talos_nodes, with_default_talosconfig
 from etcd_dr.cli.wait_notices import WaitNotices
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, MemberListEntry, hosts_of, is_pod_hostname, routable_hosts
 from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, DistributionServer
+from etcd_dr.domain.platforms import PLATFORM_PACKAGES
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.file_coverage import FileCoverage, has_etcd_service
 from etcd_dr.domain.snapshots.manifest import Manifest
@@ -58,13 +59,46 @@ def find_nodes(
         except StoreError:
             if is_required:
                 raise
-    if archive is None and not invocation.may_be_on_node:
-        target = with_default_talosconfig(invocation, target)
-    is_talos_store = manifest is not None and "talos" in (manifest.source.platform.lower(), manifest.source.kind)
-    if is_talos_store or target.talos is not None or target.machine_config_paths:
-        return find_talos_nodes(invocation, target, archive, context), None
+    for platform in PLATFORM_PACKAGES:
+        if (
+            recognized := recovery_cli(platform).find_nodes(invocation, target, archive, context, manifest)
+        ) is not None:
+            return recognized, None
     if manifest is not None:
         _raise_if_not_over_ssh(manifest)
+
+    detected, node_error = _discover_over_ssh(
+        invocation,
+        target,
+        archive,
+        context,
+        manifest,
+        is_required=is_required,
+        lost=lost,
+        plan=plan,
+        is_unattended=is_unattended,
+    )
+    target = target.replace(
+        etcd=detected.etcd,
+        control_plane=detected.control_plane,
+        new_nodes=detected.new_nodes,
+        discovered_nodes=detected.discovered_nodes,
+    )
+    return target, node_error
+
+
+def _discover_over_ssh(
+    invocation: Invocation,
+    target: Target,
+    archive: Archive | None,
+    context: Context,
+    manifest: Manifest | None,
+    *,
+    is_required: bool,
+    lost: Collection[str],
+    plan: Plan | None,
+    is_unattended: bool,
+) -> tuple[Target, EtcdDrError | None]:
     notices = WaitNotices(Screen(invocation.stderr), lambda: "" if invocation.options.quiet else _DISCOVERY)
     confirmed_servers: list[DiscoveredNode] = []
 

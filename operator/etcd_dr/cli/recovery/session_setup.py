@@ -17,7 +17,8 @@ from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen
 from etcd_dr.cli.process import cancel_on_signals, home_directory, whoami
 from etcd_dr.cli.progress import create_progress
-from etcd_dr.cli.recovery.planned_nodes import complete_report_command, with_planned_nodes
+from etcd_dr.cli.recovery.planned_nodes import complete_report_command
+from etcd_dr.cli.recovery.platform import recovery_cli
 from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
 from etcd_dr.config.target import Target
 from etcd_dr.domain.recovery.plan import Plan
@@ -134,7 +135,7 @@ def open_session(
         plan = find_plan(session)
         session = session.with_store_access_of(plan)
         if plan is not None and plan.new_machines:
-            target = with_planned_nodes(invocation, session, plan)
+            target = recovery_cli(plan.platform).with_planned_nodes(invocation, session, plan)
             lost = plan.lost_nodes
 
         node_error = None
@@ -170,7 +171,7 @@ def open_session(
 
 
 def _should_discover_nodes(invocation: Invocation, target: Target, search: NodeSearch) -> bool:
-    if search is NodeSearch.NONE or target.control_plane is not None or target.talos is not None:
+    if search is NodeSearch.NONE or target.has_node_access:
         return False
     if search is not NodeSearch.OPTIONAL or target.new_nodes:
         return True
@@ -196,7 +197,7 @@ def _discover_nodes(
 
     is_required = search in (NodeSearch.REQUIRED, NodeSearch.CHECKED)
     try:
-        detected, node_error = find_nodes(
+        return find_nodes(
             invocation,
             target,
             archive,
@@ -221,15 +222,6 @@ def _discover_nodes(
         if target.chart_secrets is not None and target.lacks_client_certificate:
             target = target.replace(etcd=None, etcd_error=target.chart_secrets.missing_client_certificate())
         return target, error
-    if detected.talos is not None:
-        return detected, None
-    target = target.replace(
-        etcd=detected.etcd,
-        control_plane=detected.control_plane,
-        new_nodes=detected.new_nodes,
-        discovered_nodes=detected.discovered_nodes,
-    )
-    return target, node_error
 
 
 @contextmanager

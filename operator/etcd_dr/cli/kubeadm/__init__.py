@@ -1,0 +1,1 @@
+"""The options, prompts and output for kubeadm."""

@@ -1,0 +1,1 @@
+"""The options, prompts and output for etcd as a systemd service."""
