@@ -45,7 +45,6 @@ from etcd_dr.domain.recovery.regressions import (
 )
 from etcd_dr.domain.recovery.shared_history import classify_histories
 from etcd_dr.domain.recovery.store_ownership import evaluate_store_ownership, find_unrelated_cluster_ids
-from etcd_dr.domain.recovery.versions import most_common_version
 from etcd_dr.domain.snapshots.deletion_advice import describe_location, restore_hint
 from etcd_dr.domain.snapshots.evaluation import hidden_warnings
 from etcd_dr.domain.snapshots.mass_deletion import MassDeletionThresholds, find_unacknowledged_deletion
@@ -579,3 +578,9 @@ def _notes(
             yield f"ignoring --assume-{member.declaration} for {member.name}: {member.contradiction}"
         if member.id is None and not member.is_voter and not member.is_new_machine:
             yield member.unlisted_note
+
+
+def most_common_version(texts: list[str | None]) -> str | None:
+    counts = Counter(v for v in (EtcdVersion.parse(text) for text in texts if text) if v is not None)
+    best = min(counts, key=lambda version: (-counts[version], version), default=None)
+    return None if best is None else str(best)

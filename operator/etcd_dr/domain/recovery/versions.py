@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -29,12 +28,6 @@ class VersionCompatibility:
 
 def format_minor_version(version: EtcdVersion | None) -> str | None:
     return None if version is None else f"{version.major}.{version.minor}"
-
-
-def most_common_version(texts: list[str | None]) -> str | None:
-    counts = Counter(v for v in (EtcdVersion.parse(text) for text in texts if text) if v is not None)
-    best = min(counts, key=lambda version: (-counts[version], version), default=None)
-    return None if best is None else str(best)
 
 
 def check_version_compatibility(
