@@ -31,10 +31,11 @@ from etcd_dr.domain.recovery.report import compose_report
 from etcd_dr.errors import EtcdDrError, NothingPossible
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
+from etcd_dr.workflows.recovery.drafting import PlanDraft
 from etcd_dr.workflows.recovery.method_selection import choose_method, inspect_cluster
+from etcd_dr.workflows.recovery.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.plan_checks import make_plan
 from etcd_dr.workflows.recovery.run import RecoveryOutcome
-from etcd_dr.workflows.recovery.session import PlanDraft, RecoveryOverview
 
 Reassess = Callable[[RecoveryChoice], PlanningResult]
 """Assesses the cluster with the member states that the user has declared."""

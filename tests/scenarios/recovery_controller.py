@@ -35,9 +35,11 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.operator import RequestApi, Term
 from etcd_dr.wiring.session_dependencies import ConfiguredSessionDependencies
 from etcd_dr.workflows.recovery.assess import AssessmentResult
+from etcd_dr.workflows.recovery.drafting import PlanDraft
 from etcd_dr.workflows.recovery.execution import RecoveryPorts
+from etcd_dr.workflows.recovery.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.plan import propose_recovery
-from etcd_dr.workflows.recovery.session import PlanDraft, RecoveryOverview, RecoverySession
+from etcd_dr.workflows.recovery.session import RecoverySession
 from fakes.control_plane import FakeNode
 from fakes.leadership import FakeLeadership
 from fakes.polling import eventually

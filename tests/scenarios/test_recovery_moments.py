@@ -32,9 +32,10 @@ from etcd_dr.ports.codec import Decoder
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.recovery.assess import AssessmentResult
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
+from etcd_dr.workflows.recovery.drafting import PlanDraft
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
+from etcd_dr.workflows.recovery.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.plan import PlanAuthor, plan_recovery, propose_recovery, read_log
-from etcd_dr.workflows.recovery.session import PlanDraft, RecoveryOverview
 from etcd_dr.workflows.recovery.workload_preview import preview_workloads
 from fakes.change_log import with_log_comparison
 from fakes.changes import RecordedLog

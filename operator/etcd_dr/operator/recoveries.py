@@ -79,6 +79,7 @@ from etcd_dr.wiring.session_dependencies import ConfiguredSessionDependencies
 from etcd_dr.wiring.stores import layout_of, open_target_store
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.recovery.choice import RecoveryPlanOptions, parse_plan_choice
+from etcd_dr.workflows.recovery.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.run import (
     RecoveryOutcome,
     abort_recovery,
@@ -87,7 +88,7 @@ from etcd_dr.workflows.recovery.run import (
     run_plan,
     unblock_scheduling,
 )
-from etcd_dr.workflows.recovery.session import RecoveryOverview, RecoverySession, require_tls_verification
+from etcd_dr.workflows.recovery.session import RecoverySession, require_tls_verification
 from etcd_dr.workflows.recovery.unattended import plan_unattended
 
 _RECONCILE_INTERVAL_SECONDS = 5.0

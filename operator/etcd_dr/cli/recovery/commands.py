@@ -75,6 +75,7 @@ from etcd_dr.workflows.journal.status import read_recoveries, read_recovery
 from etcd_dr.workflows.journal.store import require_plan
 from etcd_dr.workflows.recovery.choice import RecoveryPlanOptions, parse_plan_choice, parse_statements
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
+from etcd_dr.workflows.recovery.overview import IDENTITY_FLAG
 from etcd_dr.workflows.recovery.restore import restore_cluster, run_saved_plan
 from etcd_dr.workflows.recovery.run import (
     RecoveryOutcome,
@@ -84,7 +85,7 @@ from etcd_dr.workflows.recovery.run import (
     release_orphaned_lock,
     resume_recovery,
 )
-from etcd_dr.workflows.recovery.session import IDENTITY_FLAG, RecoverySession
+from etcd_dr.workflows.recovery.session import RecoverySession
 
 _recovery_id_argument = click.argument(
     "recovery_id",

@@ -55,7 +55,8 @@ from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
 from etcd_dr.hints import hint
 from etcd_dr.redaction import path_or_redacted
 from etcd_dr.workflows.recovery.dialog import RecoveryProgress, RestoreRequest
-from etcd_dr.workflows.recovery.session import RecoveryOverview, RecoverySession
+from etcd_dr.workflows.recovery.overview import RecoveryOverview
+from etcd_dr.workflows.recovery.session import RecoverySession
 
 _DECLARATIONS = {"l": UserDeclaration.LOST, "i": UserDeclaration.INTACT}
 

@@ -19,7 +19,7 @@ from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.domain.recovery.version_comparison import VersionComparison
 from etcd_dr.domain.snapshots.selection import Selector
 from etcd_dr.errors import EtcdDrError
-from etcd_dr.workflows.recovery.session import RecoveryOverview
+from etcd_dr.workflows.recovery.overview import RecoveryOverview
 
 CANCELED_WITHOUT_CHANGES = "the recovery was canceled before any changes were made"
 

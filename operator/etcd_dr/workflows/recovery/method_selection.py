@@ -19,8 +19,9 @@ from etcd_dr.errors import Cancelled, EtcdDrError, NothingPossible, RecoveryLock
 from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
 from etcd_dr.ports.control_plane import SchedulingBlocker
 from etcd_dr.workflows.recovery.dialog import CANCELED_WITHOUT_CHANGES, RecoveryDialog, RestoreRequest
+from etcd_dr.workflows.recovery.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.run import unblock_scheduling
-from etcd_dr.workflows.recovery.session import RecoveryOverview, RecoverySession
+from etcd_dr.workflows.recovery.session import RecoverySession
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 _BLOCK_TIMEOUT_SECONDS = 120.0

@@ -32,12 +32,10 @@ from etcd_dr.domain.recovery.check_rules import needs_by_node
 from etcd_dr.domain.recovery.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.recovery.kubernetes_layout import separate_writers
-from etcd_dr.domain.recovery.method_choice import NO_CHOICE, RecoveryChoice, recommended_candidate, restore_candidate
-from etcd_dr.domain.recovery.method_order import less_destructive_methods
+from etcd_dr.domain.recovery.method_choice import NO_CHOICE, RecoveryChoice
 from etcd_dr.domain.recovery.new_machines import lost_members
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.steps import ManualStep, ReplaceFiles
-from etcd_dr.domain.recovery.version_comparison import VersionComparison
 from etcd_dr.domain.recovery.version_plan import with_version_choice
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.file_coverage import missing_identity_files
@@ -80,8 +78,16 @@ from etcd_dr.workflows.readiness.kit import try_key
 from etcd_dr.workflows.readiness.ownership import OwnershipDependencies
 from etcd_dr.workflows.readiness.store_checks import raise_if_unreadable
 from etcd_dr.workflows.recovery.assess import AssessmentResult, AssessPorts, assess_cluster
+from etcd_dr.workflows.recovery.drafting import PlanDraft
 from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
+from etcd_dr.workflows.recovery.overview import (
+    IDENTITY_FLAG,
+    RecoveryOverview,
+    _extend_restore_candidate,
+    _restored_snapshot,
+    _with_completed_commands,
+)
 from etcd_dr.workflows.recovery.plan import (
     PlanAuthor,
     current_plan_facts,
@@ -102,7 +108,6 @@ from etcd_dr.workflows.talos.config_check import find_config_differences
 _FILE_SECONDS = 15.0
 _MAX_NEW_BACKUPS = 20
 """The maximum number of new external backups to check before a recovery falls back to an older backup."""
-IDENTITY_FLAG = "--identity FILE"
 
 
 class BackupCheckDependencies(VerifyDependencies, OwnershipDependencies, Protocol):
@@ -180,73 +185,6 @@ def require_tls_verification(target: Target) -> None:
                 ShellCommand("etcd-dr recover assess"),
             ),
         )
-
-
-@dataclass(frozen=True, slots=True)
-class RecoveryOverview:
-    """An assessment of the cluster, together with the possible recovery methods.
-
-    `lock` is set if another recovery is unfinished. `restored_snapshot` is the snapshot that a restore would use, and
-    `key_error` is set if no available key decrypts it.
-    """
-
-    result: AssessmentResult
-    candidates: tuple[Candidate, ...]
-    lock: RecoveryLock | None = None
-    restored_snapshot: Snapshot | None = None
-    key_error: EtcdDrError | None = None
-
-    @property
-    def assessment(self) -> Assessment:
-        return self.result.assessment
-
-    @property
-    def restore(self) -> Candidate:
-        return restore_candidate(self.candidates)
-
-    @property
-    def recommended(self) -> Candidate | None:
-        return recommended_candidate(self.candidates)
-
-    @property
-    def alternatives(self) -> list[Candidate]:
-        """The methods that may lose less data than the restore."""
-        revision = self.restored_snapshot.summary.revision if self.restored_snapshot is not None else None
-        if self.restore.moment is not None:
-            revision = self.restore.moment.revision
-        return less_destructive_methods(self.assessment, self.candidates, restore_revision=revision)
-
-
-@dataclass(frozen=True, slots=True)
-class PlanDraft:
-    """A plan for which the user can still choose the version of the control plane."""
-
-    plan: Plan
-    result: AssessmentResult
-    versions: VersionComparison | None
-
-
-def _restored_snapshot(candidates: Sequence[Candidate], result: AssessmentResult) -> Snapshot | None:
-    targets = {candidate.target for candidate in candidates if candidate.way is RecoveryMethod.RESTORE}
-    snapshots = result.catalog.value.trusted if result.catalog.value else ()
-    return next((snapshot for snapshot in snapshots if str(snapshot.id) in targets), None)
-
-
-def _with_completed_commands(candidate: Candidate, complete_commands: Callable[[str], str]) -> Candidate:
-    return candidate.model_copy(update={"manual_steps": tuple(map(complete_commands, candidate.manual_steps))})
-
-
-def _extend_restore_candidate(
-    candidate: Candidate, reasons: Sequence[str], switches: Sequence[str], warnings: Sequence[str]
-) -> Candidate:
-    if candidate.way is not RecoveryMethod.RESTORE:
-        return candidate
-    update = {
-        "reasons": (*warnings, *candidate.reasons, *reasons),
-        "switches": (*candidate.switches, *switches),
-        "warnings": (*candidate.warnings, *warnings),
-    }
-    return candidate.model_copy(update=update)
 
 
 @dataclass(frozen=True, slots=True)

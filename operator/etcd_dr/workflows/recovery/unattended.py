@@ -11,8 +11,9 @@ from etcd_dr.domain.recovery.version_comparison import VersionComparison
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.dialog import PlanningDialog, RestoreRequest
 from etcd_dr.workflows.recovery.method_selection import Selection
+from etcd_dr.workflows.recovery.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.plan_checks import make_checked_plan
-from etcd_dr.workflows.recovery.session import RecoveryOverview, RecoverySession
+from etcd_dr.workflows.recovery.session import RecoverySession
 
 
 class _NoDialog(PlanningDialog):
