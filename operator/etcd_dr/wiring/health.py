@@ -6,8 +6,8 @@ from collections.abc import Collection, Sequence
 from contextlib import AbstractContextManager, closing
 from dataclasses import replace
 from datetime import timedelta
-from functools import cache, partial
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, ClassVar
 
 from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.config.connections import NodeSection
@@ -26,9 +26,9 @@ from etcd_dr.wiring.members import (
     connect_etcd,
     member_timeout_seconds,
     open_control_plane,
-    platform_for_hints,
     require_statefulset,
 )
+from etcd_dr.wiring.platforms import load_wiring, open_nodes
 from etcd_dr.wiring.talos.members import talos_nodes
 
 if TYPE_CHECKING:
@@ -36,16 +36,72 @@ if TYPE_CHECKING:
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.talos.members import TalosNodes
-    from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
+    from etcd_dr.domain.health.control_plane import ControlPlaneObservation, HostsObservation, TalosObservation
     from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
     from etcd_dr.domain.nodes.report import NodeAccess
-    from etcd_dr.domain.pods.statefulset import StatefulSetReport
     from etcd_dr.domain.snapshots.snapshot import Snapshot
     from etcd_dr.ports.keys import KeyClient
     from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
-    from etcd_dr.workflows.health.check_health import HealthMonitor
+    from etcd_dr.workflows.health.check_health import HealthMonitor, PlatformObserver
     from etcd_dr.workflows.nodes.examine import EtcdCheckOptions
-    from etcd_dr.workflows.pods.observe import PodsObserver
+
+
+class HealthWiring:
+    """Connects health checks and `doctor` to a platform. By default, the nodes are inspected through a shell."""
+
+    doctor_timeout: ClassVar[timedelta] = timedelta(seconds=5)
+    """The default timeout for inspecting one node."""
+
+    def make_observer(self, target: Target, context: Context) -> PlatformObserver | None:  # noqa: ARG002 - for subclasses
+        """Return the reader of the platform's own state, or None if a health check queries only etcd."""
+        return None
+
+    def check_node_access(self, target: Target, context: Context) -> tuple[NodeAccess, ...]:
+        """Access each node as a recovery would."""
+        from etcd_dr.workflows.nodes.access import check_node_access
+
+        if target.control_plane is None:
+            return ()
+        with closing(open_control_plane(target, context)) as control_plane:
+            return check_node_access(control_plane)
+
+    def check_permissions(self, target: Target, context: Context) -> tuple[NodeAccess, ...]:
+        """Check the access to the nodes as far as that is possible without creating anything."""
+        return self.check_node_access(target, context)
+
+    def inspect_nodes(
+        self,
+        target: Target,
+        context: Context,
+        *,
+        nodes: Sequence[str],
+        deadline: float,
+        snapshot_facts: SnapshotFacts | None,
+    ) -> ControlPlaneObservation:
+        """Check etcd's health, and inspect the given nodes, or all nodes if `nodes` is empty."""
+        return inspect_hosts(target, context, nodes=nodes, deadline=deadline, snapshot_facts=snapshot_facts)
+
+    def inspect_unreachable_members(
+        self,
+        target: Target,
+        context: Context,
+        *,
+        endpoints: Collection[str],
+        names: Collection[str | None],
+        deadline: float,
+    ) -> ControlPlaneObservation | None:
+        """Inspect the nodes that host the unreachable members, or return None if a health check must not do that.
+
+        Nodes are matched to members by address or name. If no node matches, all nodes are inspected.
+        """
+        from etcd_dr.workflows.nodes.examine import select_unreachable_nodes
+
+        nodes = select_unreachable_nodes(target.require_control_plane().nodes, endpoints=endpoints, names=names)
+        return inspect_hosts(replace(target, etcd=None), context, nodes=nodes, deadline=deadline, snapshot_facts=None)
+
+
+def load_health_wiring(platform: str) -> HealthWiring:
+    return load_wiring(platform, "health", HealthWiring)
 
 
 def make_health_monitor(target: Target, context: Context, *, cluster: str) -> HealthMonitor:
@@ -57,8 +113,8 @@ def make_health_monitor(target: Target, context: Context, *, cluster: str) -> He
         observer=EmptyClusterObserver(context.clock) if has_only_backups else cluster_observer(target, context),
         events=context.events,
         thresholds=Thresholds().with_overrides(target.health.thresholds),
-        platform=platform_for_hints(target),
-        pods=_pods_observer(target, context),
+        platform=target.hint_platform,
+        platform_observer=load_health_wiring((target.access_platform or "")).make_observer(target, context),
         has_data_of=partial(_has_snapshot_data, target, context),
     )
 
@@ -73,23 +129,6 @@ def _has_snapshot_data(target: Target, context: Context, snapshot: Snapshot, rev
     return has_snapshot_data(snapshot, revision, open_client=open_client)
 
 
-def _pods_observer(target: Target, context: Context) -> PodsObserver | None:
-    section = target.control_plane.pods if target.control_plane is not None else None
-    if section is None:
-        return None
-    from etcd_dr.adapters.pods.statefulset import open_statefulset
-    from etcd_dr.workflows.pods.observe import PodsObserver
-
-    # Connect during the first health check, so that an authentication failure is reported as a finding.
-    open_once = cache(lambda: open_statefulset(section))
-
-    def read(*, with_volumes: bool) -> StatefulSetReport:
-        with closing(open_once()) as pods:
-            return pods.report(with_volumes=with_volumes)
-
-    return PodsObserver(read, context.clock)
-
-
 def node_access(target: Target, context: Context, *, starts_pods: bool = False) -> tuple[NodeAccess, ...]:
     """Check whether this machine can access each configured node, and return one result per node.
 
@@ -97,26 +136,12 @@ def node_access(target: Target, context: Context, *, starts_pods: bool = False) 
     access by starting a pod.
     """
     from etcd_dr.domain.nodes.report import NodeAccess
-    from etcd_dr.workflows.nodes.access import check_node_access, check_talos_access
 
+    wiring = load_health_wiring(target.control_platform)
     try:
-        section = target.control_plane.active_pods if target.control_plane is not None else None
-        if section is not None and not starts_pods:
-            from etcd_dr.adapters.pods.statefulset import open_statefulset
-
-            with closing(open_statefulset(section)) as pods:
-                pods.raise_if_not_recoverable()
-            return (NodeAccess(section.statefulset, "Kubernetes API"),)
-        if target.control_plane is not None:
-            with closing(open_control_plane(target, context)) as control_plane:
-                return check_node_access(control_plane)
-        if target.talos is not None:
-            fleet = talos_nodes(target.talos, context)
-            fleet.raise_if_not_admin()
-            return check_talos_access(fleet)
+        return wiring.check_node_access(target, context) if starts_pods else wiring.check_permissions(target, context)
     except (ConfigError, EtcdError, KubernetesError) as error:
         return (NodeAccess(error.subject or "nodes", "", Failure.of(error)),)
-    return ()
 
 
 def inspect_talos_nodes(
@@ -162,7 +187,6 @@ def inspect_hosts(
     target: Target, context: Context, *, nodes: Sequence[str], deadline: float, snapshot_facts: SnapshotFacts | None
 ) -> HostsObservation:
     """Inspect the given nodes over ssh, or all nodes if `nodes` is empty. An unknown node raises UsageError."""
-    from etcd_dr.wiring.platforms import open_nodes
     from etcd_dr.workflows.nodes.examine import examine_hosts, select_nodes
 
     require_statefulset(target)
@@ -181,25 +205,6 @@ def inspect_hosts(
         else None,
         snapshots=snapshot_facts,
     )
-
-
-def inspect_unreachable_members(
-    target: Target, context: Context, *, endpoints: Collection[str], names: Collection[str | None], deadline: float
-) -> HostsObservation | TalosObservation:
-    """Inspect the nodes that host the unreachable members.
-
-    Nodes are matched to members by address or name. If no node matches, all nodes are inspected.
-    """
-    from etcd_dr.workflows.nodes.examine import select_unreachable_nodes
-
-    if target.talos is not None:
-        from etcd_dr.wiring.talos.health import inspect_talos_nodes
-
-        return inspect_talos_nodes(
-            target, context, nodes=sorted(endpoints), deadline=deadline, snapshot_facts=None, with_health=False
-        )
-    nodes = select_unreachable_nodes(target.require_control_plane().nodes, endpoints=endpoints, names=names)
-    return inspect_hosts(replace(target, etcd=None), context, nodes=nodes, deadline=deadline, snapshot_facts=None)
 
 
 def make_etcd_check(

@@ -71,6 +71,9 @@ class StaticPodPlatform(Platform):
             "upgrade, see /etc/kubernetes/tmp/kubeadm-backup-manifests-*."
         )
 
+    def version_rollback_command(self, snapshot_id: str) -> str:
+        return f"etcd-dr restore {snapshot_id} --allow-data-loss --match-snapshot-version"
+
     def force_raft_snapshot_hint(self) -> str:
         return (
             "To force a raft snapshot, add --snapshot-count=1 to the command in "

@@ -168,6 +168,16 @@ class Platform:
             f"Upgrade to a release of {self.distribution} that includes this etcd version{self.releases_with(release)}."
         )
 
+    def validate_upgrade_release(self, distribution: str, minor: int, *, is_implied: bool, subject: str) -> None:
+        """Raise UsageError if the distribution's release 1.`minor` cannot determine this platform's etcd version.
+
+        `is_implied` means that the user specified only the version.
+        """
+
+    def version_rollback_command(self, snapshot_id: str) -> str:  # noqa: ARG002 - for subclasses
+        """Return the command that restores a snapshot with its etcd and Kubernetes versions, or an empty string."""
+        return ""
+
     def process_status_commands(self, endpoint: str | None = None) -> str:
         return self.process_and_log.replace("NODE", endpoint_host(endpoint) if endpoint else "NODE")
 

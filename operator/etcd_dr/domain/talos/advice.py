@@ -6,7 +6,9 @@ from collections.abc import Mapping, Sequence
 from typing import ClassVar
 
 from etcd_dr.domain.members.observation import CertificateRole
+from etcd_dr.domain.nodes.bundled_etcd import TALOS_RELEASES
 from etcd_dr.domain.nodes.platforms import RENEWAL_HINTS, Platform, endpoint_host
+from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 
 RESTART_KUBELET = hint(
@@ -62,6 +64,14 @@ class TalosPlatform(Platform):
             "Alternatively, roll back to the previous Talos release, which is still installed:",
             ShellCommand("talosctl -n NODE rollback"),
         )
+
+    def validate_upgrade_release(self, distribution: str, minor: int, *, is_implied: bool, subject: str) -> None:
+        if distribution != self.distribution or (is_implied and minor > max(TALOS_RELEASES)):
+            raise UsageError(
+                f"unknown Talos version (on Talos, upgrading Kubernetes to 1.{minor} does not change the etcd version)",
+                subject=subject,
+                next_step="Specify a Talos version, such as --to 1.12, or an etcd version, such as --to 3.6.",
+            )
 
     def force_raft_snapshot_hint(self) -> str:
         return hint(

@@ -9,18 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
-from typing import Protocol
+from typing import Any, Protocol
 
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.findings.evaluation import build_health_report, should_recheck
 from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
-from etcd_dr.domain.members.observation import NOT_PROBED, Observation, PeerCertificate
+from etcd_dr.domain.members.observation import NOT_PROBED, Observation, PeerCertificate, ProbeResult
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.ports.context import Clock, EventSink, Level, Pause
-from etcd_dr.workflows.pods.observe import PodsObserver
 
 _LEVELS: Mapping[Severity, Level] = {
     Severity.OK: "info",
@@ -84,6 +83,13 @@ class Observer(Protocol):
     def observe(self, *, probe_peers: bool = True) -> Observation: ...
 
 
+class PlatformObserver(Protocol):
+    """Reads a platform's own state while a health check queries etcd."""
+
+    def start(self) -> Callable[[], ProbeResult[Any]]:
+        """Start reading, and return a function that waits briefly for the result."""
+
+
 @dataclass(slots=True, kw_only=True, eq=False)
 class HealthMonitor:
     """Runs repeated health checks on one cluster. Rounds must not run concurrently.
@@ -97,7 +103,7 @@ class HealthMonitor:
     thresholds: Thresholds = field(default_factory=Thresholds)
     peer_probe_interval: timedelta = timedelta(hours=1)
     platform: str = ""
-    pods: PodsObserver | None = None
+    platform_observer: PlatformObserver | None = None
     has_data_of: Callable[[Snapshot, int], bool] = lambda _snapshot, _revision: False
     """Checks whether the cluster, which is at the given revision, has a snapshot's writes."""
     last_round: ClusterCheck | None = field(default=None, init=False)
@@ -112,7 +118,7 @@ class HealthMonitor:
 
     def run_round(self, snapshots: SnapshotFacts | None = None) -> HealthReport:
         """Run one round of checks and return its report. `snapshots` is None if the store was not queried."""
-        wait_for_pods = self.pods.start() if self.pods is not None else None
+        wait_for_state = self.platform_observer.start() if self.platform_observer is not None else None
         observation = self._observe()
         cluster_round = ClusterCheck(
             observation,
@@ -120,7 +126,7 @@ class HealthMonitor:
             thresholds=self.thresholds,
             snapshots=snapshots,
             platform=self.platform,
-            pods=wait_for_pods() if wait_for_pods is not None else NOT_PROBED,
+            pods=wait_for_state() if wait_for_state is not None else NOT_PROBED,
         )
         cluster_round, report = self._evaluate(cluster_round)
         self.last_round = replace(cluster_round, history=())
