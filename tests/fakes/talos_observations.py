@@ -8,8 +8,7 @@ from typing import Any
 
 from etcd_dr.domain.cluster import Alarm, Member, MemberList, MemberStatus
 from etcd_dr.domain.health.cluster_check import ClusterCheck
-from etcd_dr.domain.health.control_plane import TalosObservation
-from etcd_dr.domain.health.findings.evaluation import evaluate, with_health_check
+from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import (
     Certificate,
@@ -38,6 +37,7 @@ from etcd_dr.domain.talos.node_state import (
     etcd_quota_bytes,
     extra_flags,
 )
+from etcd_dr.domain.talos.observation import TalosObservation, with_health_check
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import Failure
 from fakes.catalog import catalog_of, snapshot

@@ -13,8 +13,8 @@ import yaml
 
 from builders.command_line import CommandLine, CommandResult
 from etcd_dr.domain.health.cluster_check import ClusterCheck
-from etcd_dr.domain.health.control_plane import TalosObservation
 from etcd_dr.domain.health.findings.evaluation import finding_codes
+from etcd_dr.domain.talos.observation import TalosObservation
 from fakes.polling import poll_until
 from real.operator_process import OperatorUnderTest
 from real.peers.talos import Machine, TalosSimulator

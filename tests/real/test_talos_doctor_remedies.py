@@ -27,7 +27,6 @@ from cryptography.x509.oid import NameOID
 from etcd_dr.adapters.kubernetes.control_plane import open_api_server
 from etcd_dr.adapters.programs import start_child
 from etcd_dr.domain.findings import Finding
-from etcd_dr.domain.health.control_plane import TalosObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.members.observation import ClockReading, KubernetesStatus, ProbeResult
 from etcd_dr.domain.talos.node_state import (
@@ -40,6 +39,7 @@ from etcd_dr.domain.talos.node_state import (
     TalosResource,
     TalosVersion,
 )
+from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.hints import hint_commands
 from etcd_dr.ports.kubernetes import ApiAccess
 from real.kubeadm.cluster import KubeadmCluster

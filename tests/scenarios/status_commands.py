@@ -28,9 +28,10 @@ from etcd_dr.wiring.recovery import kit_ports
 from etcd_dr.workflows.health.check_health import HealthMonitor
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver
 from etcd_dr.workflows.nodes.access import check_node_access
-from etcd_dr.workflows.nodes.examine import EtcdCheckOptions, examine_hosts, examine_talos
+from etcd_dr.workflows.nodes.examine import EtcdCheckOptions, examine_hosts
 from etcd_dr.workflows.readiness.kit import check_kit
 from etcd_dr.workflows.readiness.settings import objectives_of, read_store
+from etcd_dr.workflows.talos.examine import examine_talos
 from fakes.clock import NoDeadlineClock
 from fakes.control_plane import FakeControlPlane
 from fakes.etcd import FakeMember

@@ -6,7 +6,6 @@ from dataclasses import dataclass, replace
 
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.domain.cluster import Alarm
-from etcd_dr.domain.health.control_plane import TalosObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.members.quorum import QuorumVerdict
@@ -21,9 +20,11 @@ from etcd_dr.domain.talos.node_state import (
     TalosReport,
     is_time_synced,
 )
+from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.domain.thresholds import Thresholds
-from etcd_dr.workflows.nodes.examine import EtcdCheckOptions, examine_talos
+from etcd_dr.workflows.nodes.examine import EtcdCheckOptions
 from etcd_dr.workflows.recovery.assess import AssessPorts, assess_cluster
+from etcd_dr.workflows.talos.examine import examine_talos
 from etcd_dr.workflows.talos.node_steps import ReadOnlyTalosControlPlane
 from fakes.context import fake_context
 from fakes.health_report import health_report

@@ -29,19 +29,17 @@ from etcd_dr.wiring.members import (
     require_statefulset,
 )
 from etcd_dr.wiring.platforms import load_wiring, open_nodes
-from etcd_dr.wiring.talos.members import talos_nodes
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.talos.members import TalosNodes
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.talos.members import TalosNodes
-    from etcd_dr.domain.health.control_plane import ControlPlaneObservation, HostsObservation, TalosObservation
+    from etcd_dr.domain.health.control_plane import ControlPlaneObservation, HostsObservation
     from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
     from etcd_dr.domain.nodes.report import NodeAccess
     from etcd_dr.domain.snapshots.snapshot import Snapshot
     from etcd_dr.ports.keys import KeyClient
-    from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
     from etcd_dr.workflows.health.check_health import HealthMonitor, PlatformObserver
     from etcd_dr.workflows.nodes.examine import EtcdCheckOptions
 
@@ -142,45 +140,6 @@ def node_access(target: Target, context: Context, *, starts_pods: bool = False) 
         return wiring.check_node_access(target, context) if starts_pods else wiring.check_permissions(target, context)
     except (ConfigError, EtcdError, KubernetesError) as error:
         return (NodeAccess(error.subject or "nodes", "", Failure.of(error)),)
-
-
-def inspect_talos_nodes(
-    target: Target,
-    context: Context,
-    *,
-    nodes: Sequence[str],
-    deadline: float,
-    snapshot_facts: SnapshotFacts | None,
-    with_health: bool = True,
-) -> TalosObservation:
-    """Inspect the given Talos nodes, or all nodes if `nodes` is empty."""
-    from etcd_dr.adapters.member_probe import SocketPortProbe
-    from etcd_dr.adapters.talos.talosconfig import parse_client_identity
-    from etcd_dr.workflows.nodes.examine import examine_talos
-
-    def open_api(access: ApiAccess) -> ApiServer:
-        from etcd_dr.adapters.kubernetes.control_plane import open_api_server
-
-        return open_api_server(access)
-
-    section = target.require_talos()
-    all_nodes = talos_nodes(section, context)
-    addresses = [all_nodes.normalize_address(node) for node in nodes] or all_nodes.nodes()
-    fleet = talos_nodes(section.model_copy(update={"nodes": tuple(addresses)}), context, shares_connections=True)
-    return examine_talos(
-        fleet,
-        addresses,
-        probe=SocketPortProbe(context.clock),
-        clock=context.clock,
-        deadline=deadline,
-        open_api=open_api,
-        roles=parse_client_identity(fleet.context()).roles,
-        etcd=make_etcd_check(target, context, seconds=deadline, deadline=deadline, nodes=fleet)
-        if with_health
-        else None,
-        snapshots=snapshot_facts,
-        is_complete=not nodes,
-    )
 
 
 def inspect_hosts(

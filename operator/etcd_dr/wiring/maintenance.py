@@ -17,8 +17,9 @@ from etcd_dr.domain.pods.probes import member_liveness_seconds
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, KubernetesError, UsageError
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring.health import inspect_hosts, inspect_talos_nodes
+from etcd_dr.wiring.health import inspect_hosts
 from etcd_dr.wiring.members import cluster_observer, connect_etcd, connect_members
+from etcd_dr.wiring.talos.health import inspect_talos_nodes
 from etcd_dr.wiring.talos.members import talos_nodes
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.maintenance.defragment import DefragmentClient, MaintenancePorts

@@ -10,7 +10,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 
 from etcd_dr.domain.findings import Finding, FindingCode, Severity, worst_severity
-from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
+from etcd_dr.domain.health.control_plane import HostsObservation
+from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import AccessDenied, Failure, MemberTimeout
 

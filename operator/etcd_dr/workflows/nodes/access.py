@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from contextlib import closing
-
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.nodes.report import NodeAccess
-from etcd_dr.errors import EtcdError, Failure, NodeError, NodeFault
+from etcd_dr.errors import Failure, NodeError, NodeFault
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import ControlPlane, Node
-from etcd_dr.ports.talos import TalosFleet
 
 NODE_TIMEOUT_SECONDS = 20.0
 PARALLEL_NODES = 8
@@ -29,17 +26,3 @@ def _check_node(node: Node) -> NodeAccess:
         failure = Failure(NodeFault.code, report.unknown_launch_message, next_step)
         return NodeAccess(node.name, node.location, failure)
     return NodeAccess(node.name, node.location)
-
-
-def check_talos_access(fleet: TalosFleet) -> tuple[NodeAccess, ...]:
-
-    def check(address: str) -> NodeAccess:
-        location = f"Talos API {address}"
-        try:
-            with closing(fleet.open(address)) as node:
-                node.version(deadline=NODE_TIMEOUT_SECONDS)
-        except EtcdError as error:
-            return NodeAccess(address, location, Failure.of(error))
-        return NodeAccess(address, location)
-
-    return tuple(run_all(check, fleet.nodes(), limit=PARALLEL_NODES))

@@ -6,7 +6,11 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field, replace
 
+from etcd_dr.concurrency import run_all
+from etcd_dr.domain.nodes.report import NodeAccess
+from etcd_dr.errors import EtcdError, Failure
 from etcd_dr.ports.talos import TalosAdmin, TalosFleet
+from etcd_dr.workflows.nodes.access import NODE_TIMEOUT_SECONDS, PARALLEL_NODES
 from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPorts
 
 
@@ -29,3 +33,17 @@ def with_confirmed_fingerprints(ports: RecoveryPorts, fingerprints: Mapping[str,
 def open_talos_node(execution: RecoveryExecution, name: str) -> Iterator[TalosAdmin]:
     with closing(talos_access(execution.ports).fleet.open(name)) as node:
         yield node
+
+
+def check_talos_access(fleet: TalosFleet) -> tuple[NodeAccess, ...]:
+
+    def check(address: str) -> NodeAccess:
+        location = f"Talos API {address}"
+        try:
+            with closing(fleet.open(address)) as node:
+                node.version(deadline=NODE_TIMEOUT_SECONDS)
+        except EtcdError as error:
+            return NodeAccess(address, location, Failure.of(error))
+        return NodeAccess(address, location)
+
+    return tuple(run_all(check, fleet.nodes(), limit=PARALLEL_NODES))

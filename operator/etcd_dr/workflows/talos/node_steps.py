@@ -66,7 +66,6 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.talos import TalosAdmin, TalosFleet, TalosNode
-from etcd_dr.workflows.nodes.examine import TALOS_QUERIES
 from etcd_dr.workflows.reconnect import CONNECTION_ERRORS
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.data_directories import built_directory
@@ -74,6 +73,7 @@ from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecut
 from etcd_dr.workflows.recovery.preflight import check_this_machine
 from etcd_dr.workflows.talos.config_check import joining_nodes
 from etcd_dr.workflows.talos.data_backup import copy_again, has_current_copy
+from etcd_dr.workflows.talos.examine import TALOS_QUERIES
 from etcd_dr.workflows.talos.machine_configs import read_peer_sources
 
 PLATFORM = "talos"

@@ -5,10 +5,11 @@ from __future__ import annotations
 import threading
 
 from etcd_dr.adapters.context import SystemClock
-from etcd_dr.domain.health.control_plane import TalosObservation
 from etcd_dr.domain.talos.node_state import MACHINE_TYPE, TalosVersion
+from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.errors import AccessDenied, MemberTimeout, MemberUnreachable
-from etcd_dr.workflows.nodes.examine import EtcdCheckOptions, examine_talos
+from etcd_dr.workflows.nodes.examine import EtcdCheckOptions
+from etcd_dr.workflows.talos.examine import examine_talos
 from fakes.talos import FakeFleet, FakePorts, FakeTalosNode, make_talos_observer
 
 

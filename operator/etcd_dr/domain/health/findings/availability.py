@@ -12,7 +12,7 @@ from itertools import combinations
 from etcd_dr.domain.cluster import MemberStatus, format_etcd_id
 from etcd_dr.domain.findings import EvidenceValue, FindingCode, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
-from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
+from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.faults import FAULTS, describe_fault
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.disk import nospace_hint
@@ -21,6 +21,7 @@ from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.members.cluster_view import active_alarms, local_faults, status_of
 from etcd_dr.domain.members.observation import EndpointObservation, increase
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, count_responses, may_be_electing
+from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from etcd_dr.domain.cluster import MIN_FAULT_TOLERANT_VOTERS, MemberStatus
 from etcd_dr.domain.findings import FindingCode, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
-from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
+from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.faults import FAULTS, describe_fault, has_only_wal, is_disk_full
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
@@ -27,6 +27,7 @@ from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.talos.advice import talosctl
 from etcd_dr.domain.talos.disk_space import find_disk_shortages
 from etcd_dr.domain.talos.node_state import DATA_DIRECTORY, TalosReport
+from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.hints import ShellCommand, hint
 
 MEASURE_AGAIN_HINT = hint(

@@ -12,7 +12,7 @@ from types import ModuleType
 
 from etcd_dr.domain.findings import Finding, FindingCode, Severity, worst_first
 from etcd_dr.domain.health.cluster_check import ClusterCheck
-from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
+from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.doctor import LEGACY_CODES
 from etcd_dr.domain.health.findings import (
     availability,
@@ -35,14 +35,13 @@ from etcd_dr.domain.health.log_causes import CAUSES
 from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.health.report import HealthReport, member_rows
 from etcd_dr.domain.health.upgrade_facts import UpgradeFacts
-from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.pods import findings as pods
 from etcd_dr.domain.pods.hints import adapt_to_pods
 from etcd_dr.domain.readiness.redundancy import evaluate_redundancy
 from etcd_dr.domain.readiness.verdict import Readiness, estimate_recovery_time, rebuild_status, select_reasons
-from etcd_dr.domain.talos.node_state import TalosReport
+from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.errors import AccessDenied
 
 _RULE_MODULES: Mapping[type, Sequence[ModuleType]] = {
@@ -212,39 +211,6 @@ _SUPERSEDED_BY: Mapping[str, Collection[str]] = {
     "store.unreachable": ("backup.store",),
 }
 """Maps health check codes to the `doctor` codes that describe the same problem in more detail."""
-
-
-def with_health_check(
-    observation: TalosObservation, check: ClusterCheck, findings: tuple[Finding, ...]
-) -> TalosObservation:
-    """Return a copy of the Talos observation that includes the results of a health check.
-
-    Reusing these results avoids querying etcd a second time.
-    """
-    endpoints = {endpoint.endpoint.removeprefix("talos://"): endpoint for endpoint in check.observation.endpoints}
-
-    def with_responses(node: TalosReport) -> TalosReport:
-        endpoint = endpoints.get(node.address)
-        if endpoint is None:
-            return node
-        member_list = endpoint.members
-        return replace(
-            node,
-            status=endpoint.status if endpoint.status_again.value is None else endpoint.status_again,
-            members=ProbeResult(
-                member_list.value.members if member_list.value else None, member_list.failure, member_list.seconds
-            ),
-            quorum_read=endpoint.quorum_read,
-            alarms=endpoint.alarms,
-        )
-
-    return replace(
-        observation,
-        nodes=tuple(map(with_responses, observation.nodes)),
-        membership=check.view.members.members if check.view.members is not None else (),
-        quorum=check.quorum,
-        health=findings,
-    )
 
 
 def drop_superseded(observation: TalosObservation, node_findings: Sequence[Finding]) -> Iterable[Finding]:

@@ -25,7 +25,7 @@ from itertools import takewhile
 from typing import Any
 
 from etcd_dr.domain.findings import FindingCode, Severity
-from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
+from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.health.findings.services import MAX_LINE_LENGTH, describe_log_cause
@@ -36,6 +36,7 @@ from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.talos.advice import RESTART_KUBELET, talosctl
 from etcd_dr.domain.talos.node_state import TalosReport, items_or_empty, mapping_or_empty
+from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.domain.text import collapse_whitespace, format_count, join_host_port, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 

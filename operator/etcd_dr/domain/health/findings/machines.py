@@ -9,7 +9,7 @@ from etcd_dr.domain.cluster import MemberStatus
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.findings import EvidenceValue, FindingCode, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
-from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
+from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.members.observation import ClockReading, EndpointObservation, confirmed_skew_seconds
@@ -22,6 +22,7 @@ from etcd_dr.domain.talos.node_state import (
     items_or_empty,
     mapping_or_empty,
 )
+from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.hints import ShellCommand, hint
 

@@ -9,7 +9,7 @@ from pathlib import PurePosixPath
 from urllib.parse import urlsplit
 
 from etcd_dr.domain.findings import FindingCode, Severity
-from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
+from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.faults import FAULTS, describe_fault
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
@@ -21,6 +21,7 @@ from etcd_dr.domain.nodes.platforms import new_node_command
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.talos.advice import talosctl
 from etcd_dr.domain.talos.node_state import TalosReport, forces_new_cluster
+from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint
 

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from etcd_dr.domain.cluster import Member, MemberList, MemberStatus, format_etcd_id
 from etcd_dr.domain.findings import FindingCode, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
-from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
+from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.faults import FAULTS, describe_fault, stale_peer_urls
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
@@ -23,6 +23,7 @@ from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.stored_membership import RoleEvidence
 from etcd_dr.domain.talos.advice import talosctl, wipe_etcd_command
 from etcd_dr.domain.talos.node_state import TalosReport, items_or_empty, mapping_or_empty
+from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.domain.text import format_count, singular_or_plural
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.hints import ShellCommand, hint

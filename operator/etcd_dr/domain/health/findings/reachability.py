@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 from etcd_dr.domain.cluster import MemberStatus
 from etcd_dr.domain.findings import EvidenceValue, Finding, FindingCode, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
-from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
+from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.disk import MEASURE_AGAIN_HINT, measure_latency
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
@@ -21,6 +21,7 @@ from etcd_dr.domain.members.observation import EndpointObservation, Histogram, M
 from etcd_dr.domain.nodes.platforms import Platform, show_certificate_command
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.talos.node_state import TalosReport
+from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.domain.text import format_count, singular_or_plural
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import AccessDenied, Failure, MemberTimeout, NodeDenied, TlsRefused

@@ -18,7 +18,7 @@ from typing import Any
 from etcd_dr.domain.cluster import MemberStatus
 from etcd_dr.domain.findings import EvidenceValue, Finding, FindingCode, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
-from etcd_dr.domain.health.control_plane import ControlPlaneObservation, HostsObservation, TalosObservation
+from etcd_dr.domain.health.control_plane import ControlPlaneObservation, HostsObservation
 from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.health.upgrade_facts import UpgradeFacts
@@ -27,6 +27,7 @@ from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.pods.statefulset import StatefulSet, StatefulSetReport
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.talos.node_state import TalosReport
+from etcd_dr.domain.talos.observation import TalosObservation
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,7 @@ from enum import StrEnum
 
 from etcd_dr.domain.cluster import Alarm, Member, format_etcd_id
 from etcd_dr.domain.findings import EvidenceValue, FindingCode, Severity
-from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
+from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.health.log_causes import (
@@ -37,6 +37,7 @@ from etcd_dr.domain.nodes.kubelet_crashes import crash_hint
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.talos.advice import talosctl, wipe_etcd_command
 from etcd_dr.domain.talos.node_state import RECOVERABLE_STATES, TalosReport
+from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.domain.text import collapse_whitespace, join_host_port
 from etcd_dr.hints import ShellCommand, fill_hint, hint
 

@@ -14,7 +14,6 @@ from etcd_dr.documents.doctor import DoctorDocument
 from etcd_dr.domain.cluster import Alarm
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
-from etcd_dr.domain.health.control_plane import TalosObservation
 from etcd_dr.domain.health.doctor import DoctorReport
 from etcd_dr.domain.health.findings.evaluation import evaluate, finding_codes
 from etcd_dr.domain.members.observation import (
@@ -32,6 +31,7 @@ from etcd_dr.domain.talos.node_state import (
     TalosResource,
     TalosVersion,
 )
+from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.errors import AccessDenied, Failure
 from etcd_dr.hints import ShellCommand, hint_parts
 from fakes.etcd_logs import ETCD_LOGS
