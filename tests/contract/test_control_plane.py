@@ -538,7 +538,7 @@ _PLACE_DATA_SCRIPT = """
 import sys
 from pathlib import Path
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.nodes.local import open_local
+from etcd_dr.adapters.local.nodes import open_local
 [node] = open_local(Path(sys.argv[1]), cancellation=CancellationSwitch()).nodes
 node.place_data(Path(sys.argv[2]), recovery_id=sys.argv[3], deadline=60)
 """

@@ -22,7 +22,7 @@ from typing import Any, Self
 
 from etcd_dr.adapters.context import CancellablePause, CancellationSwitch, SystemClock, SystemTokens
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
-from etcd_dr.adapters.nodes.local import open_local
+from etcd_dr.adapters.local.nodes import open_local
 from etcd_dr.adapters.processes import etcd_data_dir_matcher, find_process
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
 from etcd_dr.config.stores.directory import DirectorySection

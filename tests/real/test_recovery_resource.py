@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from builders.recovery import RecoveryHarness
-from etcd_dr.adapters.kubernetes.requests import KubernetesRequestApi, require_recovery_permissions
-from etcd_dr.adapters.pods.statefulset import StatefulSetApi
+from etcd_dr.adapters.kubernetes.requests import KubernetesRequestApi
+from etcd_dr.adapters.pods.statefulset import StatefulSetApi, require_recovery_permissions
 from etcd_dr.domain.operator.requests import RequestPhase, RequestResource, RequestStatus
 from etcd_dr.errors import ApiDenied
 from fakes.polling import eventually

@@ -14,7 +14,7 @@ from itertools import chain
 from pathlib import Path
 
 from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, DistributionServer, server_from_command, with_settings
-from etcd_dr.domain.systemd.units import MENTIONS_ETCD, UNIT_DIRECTORIES
+from etcd_dr.domain.nodes.unit_files import MENTIONS_ETCD, UNIT_DIRECTORIES
 
 _HEAD_BYTES = 65536
 

@@ -7,11 +7,11 @@ from collections.abc import Iterable
 import click
 
 from etcd_dr.cli.command import Group
+from etcd_dr.cli.default_cluster import target_with_members
 from etcd_dr.cli.health_output import member_table
 from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Page
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
-from etcd_dr.cli.talos.default_talosconfig import target_with_members
 from etcd_dr.documents.health import MemberListDocument
 from etcd_dr.domain.health.report import HealthReport, MemberHealth
 from etcd_dr.domain.text import escape_unprintable

@@ -12,6 +12,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 
 from etcd_dr.adapters.context import CancellablePause
+from etcd_dr.cli.default_cluster import target_with_members
 from etcd_dr.cli.health import LOG_DEADLINE_SECONDS, add_causes_from_logs, complete_report_hints
 from etcd_dr.cli.health_output import complete_finding_hints
 from etcd_dr.cli.invocation import Invocation
@@ -19,7 +20,6 @@ from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.readiness import evaluate_store_readiness, is_configured
 from etcd_dr.cli.snapshot_facts import open_snapshot_facts_reader
 from etcd_dr.cli.status_recovery import find_recovery
-from etcd_dr.cli.talos.default_talosconfig import target_with_members
 from etcd_dr.concurrency import DaemonThreadPool, run_all
 from etcd_dr.config.target import Target
 from etcd_dr.domain.findings import Finding, worst_first

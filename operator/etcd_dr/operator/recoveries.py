@@ -23,8 +23,7 @@ from threading import RLock
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.journal import DirectoryJournal
-from etcd_dr.adapters.kubernetes.requests import require_recovery_permissions
-from etcd_dr.adapters.pods.statefulset import open_statefulset
+from etcd_dr.adapters.pods.statefulset import open_statefulset, require_recovery_permissions
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.operator.recovery_fields import RecoveryResourceDetails

@@ -32,7 +32,7 @@ from typing import Any
 import yaml
 
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.nodes.local import open_local
+from etcd_dr.adapters.local.nodes import open_local
 from etcd_dr.adapters.nodes.node import NodeGroup
 from etcd_dr.adapters.processes import find_process
 from etcd_dr.adapters.programs import start_child

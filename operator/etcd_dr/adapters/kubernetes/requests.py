@@ -22,7 +22,6 @@ from pydantic import ValidationError
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi, ResourceWatch
 from etcd_dr.adapters.kubernetes.fields import parse_time, without_empty
-from etcd_dr.adapters.pods.statefulset import StatefulSetApi
 from etcd_dr.documents.requests import DrillResourceResult, SnapshotResourceResult
 from etcd_dr.domain.operator.recovery_fields import RecoveryResourceDetails, RecoverySpec
 from etcd_dr.domain.operator.requests import (
@@ -38,8 +37,8 @@ from etcd_dr.domain.operator.requests import (
     SnapshotRequestResult,
 )
 from etcd_dr.domain.timestamps import format_rfc3339
-from etcd_dr.errors import ApiDenied, Failure
-from etcd_dr.hints import ShellCommand, hint, truncate_hint
+from etcd_dr.errors import Failure
+from etcd_dr.hints import truncate_hint
 from etcd_dr.ports.operator import RequestChange, RequestChanges, RequestList
 
 GROUP_VERSION = "etcd-dr.io/v1alpha1"
@@ -132,23 +131,6 @@ class KubernetesRequestApi:
     def _path(self, kind: RequestKind, name: str = "") -> str:
         collection = f"/apis/{GROUP_VERSION}/namespaces/{self._api.namespace}/{PLURALS[kind]}"
         return f"{collection}/{name}" if name else collection
-
-
-def require_recovery_permissions(pods: StatefulSetApi) -> None:
-    """Raise ApiDenied if the operator is not bound to the Role that grants recovery permissions.
-
-    Without this check, the missing permissions would cause the recovery assessment to report every PVC as inaccessible.
-    """
-    if permission := pods.missing_recovery_permission():
-        raise ApiDenied(
-            f"the operator does not have permission to {permission} in namespace {pods.namespace}",
-            subject=str(pods),
-            next_step=hint(
-                "Bind the recovery Roles for the duration of the recovery, and unbind them afterward. To bind the "
-                "Roles, run:",
-                ShellCommand("helm upgrade RELEASE CHART --reuse-values --set recovery.bind=true"),
-            ),
-        )
 
 
 def _changes(kind: RequestKind, watch: ResourceWatch) -> Iterator[RequestChange]:

@@ -152,3 +152,20 @@ class StatefulSetApi:
     def _list_items(self, path: str) -> Iterator[Document]:
         for page in self.api.pages(path):
             yield from page["items"]
+
+
+def require_recovery_permissions(pods: StatefulSetApi) -> None:
+    """Raise ApiDenied if the operator is not bound to the Role that grants recovery permissions.
+
+    Without this check, the missing permissions would cause the recovery assessment to report every PVC as inaccessible.
+    """
+    if permission := pods.missing_recovery_permission():
+        raise ApiDenied(
+            f"the operator does not have permission to {permission} in namespace {pods.namespace}",
+            subject=str(pods),
+            next_step=hint(
+                "Bind the recovery Roles for the duration of the recovery, and unbind them afterward. To bind the "
+                "Roles, run:",
+                ShellCommand("helm upgrade RELEASE CHART --reuse-values --set recovery.bind=true"),
+            ),
+        )

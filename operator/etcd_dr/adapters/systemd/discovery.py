@@ -14,7 +14,8 @@ from etcd_dr.adapters.nodes.systemd_unit import PROPERTIES, SystemdUnit
 from etcd_dr.adapters.systemd.startup import UnitStartup, read_startup
 from etcd_dr.config.connections import SystemdSection
 from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS
-from etcd_dr.domain.systemd.units import ETCD_UNITS, MENTIONS_ETCD, UNIT_DIRECTORIES, UnitCandidate
+from etcd_dr.domain.nodes.unit_files import MENTIONS_ETCD, UNIT_DIRECTORIES
+from etcd_dr.domain.systemd.units import ETCD_UNITS, UnitCandidate
 
 # Prints the names of all services, and the relevant lines of their files. Arguments: UNIT_DIRECTORY...
 _LIST_UNITS = """\

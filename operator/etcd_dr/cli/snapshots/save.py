@@ -25,6 +25,7 @@ import click
 
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.command import Command
+from etcd_dr.cli.default_cluster import target_with_members
 from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Cell, Page, hint_block, key_value_table
 from etcd_dr.cli.parameters import PATH, collect_options
@@ -32,7 +33,6 @@ from etcd_dr.cli.process import cancel_on_signals, whoami
 from etcd_dr.cli.snapshots.formatting import format_snapshot_size, verification_cell, verification_table
 from etcd_dr.cli.snapshots.parameters import label_option, no_copy_option, overwrite_option, reject_special_file
 from etcd_dr.cli.stop_hints import LIST_SNAPSHOTS_HINT
-from etcd_dr.cli.talos.default_talosconfig import target_with_members
 from etcd_dr.config.cluster import ControlPlaneFilesSection
 from etcd_dr.config.model import CompressionSection, EncryptionSection
 from etcd_dr.config.stores.argument import parse_store_url

@@ -21,14 +21,6 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.markers import read_combined_marker
 
 
-def target_with_members(invocation: Invocation, *, needs_nodes: bool = False) -> Target:
-    """Return `invocation.target()`, or the cluster of the default talosconfig if that target has no members."""
-    target = invocation.target(needs_nodes=needs_nodes)
-    if not target.describes_cluster and target.etcd_error is None:
-        return find_default_target(invocation, target) or target
-    return target
-
-
 def find_default_target(invocation: Invocation, target: Target, *, needs_admin: bool = False) -> Target | None:
     """Select the default talosconfig for the rest of the command and return the target, or None if it does not apply."""
     path = _default_path(invocation)

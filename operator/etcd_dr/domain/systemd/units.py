@@ -6,7 +6,6 @@ cluster keeps running on the same node.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 
@@ -14,15 +13,6 @@ from etcd_dr.hints import ShellCommand, hint
 
 ETCD_UNITS = ("etcd.service", "etcd-member.service")
 """The usual names of etcd's unit. Flatcar uses etcd-member.service."""
-UNIT_DIRECTORIES = (
-    "etc/systemd/system",
-    "run/systemd/system",
-    "run/systemd/generator",
-    "usr/local/lib/systemd/system",
-    "usr/lib/systemd/system",
-    "lib/systemd/system",
-)
-MENTIONS_ETCD = re.compile(r"etcd(?![-_]dr|ctl|utl)", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from etcd_dr.adapters.nodes.local import open_nodes
+from etcd_dr.adapters.local.nodes import open_nodes
 from etcd_dr.config.connections import ControlPlaneSection
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.control_plane import ControlPlane

@@ -13,8 +13,8 @@ import pytest
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.kubeadm.kubernetes_pods import KubernetesNode
 from etcd_dr.adapters.kubeadm.static_pod import StaticPodService
+from etcd_dr.adapters.local.nodes import local_node
 from etcd_dr.adapters.nodes.inspection import NodeProbe
-from etcd_dr.adapters.nodes.local import local_node
 from etcd_dr.adapters.nodes.shell import AfterMarkerWriter, LocalShell, NodeSession
 from etcd_dr.config.connections import ControlPlaneSection, LocalSection, NodeSection, StaticPodSection
 from etcd_dr.domain.nodes.platforms import ConfigurablePlatform
