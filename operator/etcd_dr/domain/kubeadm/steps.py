@@ -109,6 +109,7 @@ class StartFirstApiServer(PlanStep):
     """
 
     activity = StepActivity(Purpose.START_KUBERNETES, "start the etcd clients")
+    starts_writers = True
     is_wait = True
     kind: Literal["start-ahead"] = "start-ahead"
     title: str = "start kube-apiserver on {node} before the other API servers, and test Kubernetes"
@@ -273,6 +274,7 @@ class UpdateEndpoint(PlanStep):
     """Change the references to the old API endpoint in the cluster and on the surviving `nodes`."""
 
     activity = StepActivity(Purpose.START_KUBERNETES)
+    changes_api_endpoint = True
     kind: Literal["update-endpoint"] = "update-endpoint"
     title: str = "update the API endpoint if it has changed"
     why: str = "kube-proxy, the kubelets and joining machines would otherwise connect to the old endpoint"

@@ -74,6 +74,10 @@ class PlanStep(BaseModel):
     """Whether a resumed recovery must fetch the source data again for this step if the local copy is missing."""
     interrupts_service: ClassVar[bool] = False
     """Whether the step may stop etcd or its clients on a running node, which ends the preparation."""
+    starts_writers: ClassVar[bool] = False
+    """Whether the step starts the etcd clients that `FenceWriters` has stopped."""
+    changes_api_endpoint: ClassVar[bool] = False
+    """Whether the step applies `--control-plane-endpoint`."""
     changes_settings: ClassVar[bool] = False
     """Whether etcd may have other settings after the step than during planning."""
     removes_data: ClassVar[bool] = False
@@ -288,6 +292,7 @@ class FenceWriters(NodeStep):
 
 class LiftFence(NodeStep):
     activity = StepActivity(Purpose.START_KUBERNETES, "start the etcd clients")
+    starts_writers = True
     kind: Literal["lift-fence"] = "lift-fence"
     title: str = "restart the etcd clients on {node}"
     why: str = "etcd has been verified"
