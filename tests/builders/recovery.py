@@ -31,9 +31,9 @@ from etcd_dr.domain.recovery.candidate import NO_MISSING_COMPANIONS, Candidate, 
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.domain.recovery.losses import Loss
 from etcd_dr.domain.recovery.new_cluster import expected_ids
-from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts, PlanOrigin, extract_plan_facts
 from etcd_dr.domain.recovery.planner import build_plan
+from etcd_dr.domain.recovery.situation import RecoverySituation
 from etcd_dr.errors import Cancelled, EtcdDrError, StepFailed
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.programs import MemberRestoreRequest

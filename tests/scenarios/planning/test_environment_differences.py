@@ -16,8 +16,8 @@ from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.candidate import MissingCompanions
-from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
 from etcd_dr.domain.recovery.planner import build_plan
+from etcd_dr.domain.recovery.situation import RecoverySituation
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.workflows.companions import CompanionRequest, choose_replacement_files, read_companions
 from etcd_dr.workflows.nodes.compare import RestoreEnvironment, compare_environment

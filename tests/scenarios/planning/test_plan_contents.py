@@ -12,8 +12,8 @@ from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.recovery.candidate import MissingCompanions, PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.general_advice import general_advice
-from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
 from etcd_dr.domain.recovery.planner import build_plan
+from etcd_dr.domain.recovery.situation import RecoverySituation
 from etcd_dr.domain.recovery.steps import BuildData, RemoveAddresses, TakeSnapshot, VerifyCluster
 from etcd_dr.domain.signatures import UNSIGNED
 from etcd_dr.domain.snapshots.manifest import ExternalBackupLocation

@@ -30,12 +30,11 @@ from etcd_dr.cli.recovery.pages import (
 from etcd_dr.domain.clock_skew import format_time_ago
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.current_state import CurrentClusterState
-from etcd_dr.domain.recovery.journal import RecoveryState, StepFacts
+from etcd_dr.domain.recovery.journal import RecoveryState, StepFacts, names_in
 from etcd_dr.domain.recovery.losses import describe_loss
 from etcd_dr.domain.recovery.report import RecoveryReport, format_actual_loss, urgent_tasks
 from etcd_dr.domain.recovery.status import RecoveryStatus
 from etcd_dr.domain.recovery.version_advice import VERSION_DIFFERS
-from etcd_dr.domain.recovery.worker_tasks import names_in
 from etcd_dr.domain.retention.policy import SAFETY_SNAPSHOT_PROTECTION
 from etcd_dr.domain.text import (
     format_count,

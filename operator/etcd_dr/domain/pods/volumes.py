@@ -28,8 +28,8 @@ from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, Candidate, NodeEffect, Preconditions, RecoveryMethod
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
-from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
 from etcd_dr.domain.recovery.regressions import snapshots_for_cluster
+from etcd_dr.domain.recovery.situation import RecoverySituation
 from etcd_dr.domain.recovery.start_and_repair import IMMEDIATE_SNAPSHOT_REASON, startable_members
 from etcd_dr.domain.recovery.step_list import StepList
 from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION, revision_of, written_range

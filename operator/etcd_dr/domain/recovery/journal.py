@@ -300,3 +300,7 @@ def _invalid_plan_error(subject: str, reason: str) -> JournalDamaged:
             "Create a new plan, and use that plan instead:", ShellCommand("etcd-dr recover plan -o json > NEW-FILE")
         ),
     )
+
+
+def names_in(facts: StepFacts, key: str) -> list[str]:
+    return str(facts[key]).split(", ") if facts.get(key) else []

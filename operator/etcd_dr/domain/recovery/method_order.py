@@ -16,7 +16,7 @@ from collections.abc import Iterable, Sequence
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
+from etcd_dr.domain.recovery.situation import RecoverySituation
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 
 

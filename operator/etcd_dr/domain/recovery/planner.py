@@ -40,11 +40,7 @@ from etcd_dr.domain.recovery.histories import (
 from etcd_dr.domain.recovery.losses import describe_loss
 from etcd_dr.domain.recovery.method_order import sort_candidates
 from etcd_dr.domain.recovery.new_cluster import NewClusterSpec, expected_cluster, plan_new_cluster
-from etcd_dr.domain.recovery.new_cluster_candidates import (
-    NewClusterCandidates,
-    RecoverySituation,
-    build_new_cluster_candidates,
-)
+from etcd_dr.domain.recovery.new_cluster_candidates import NewClusterCandidates, build_new_cluster_candidates
 from etcd_dr.domain.recovery.new_machines import new_machine_obstacle, pair_machines
 from etcd_dr.domain.recovery.past_failures import find_repeated_failure
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin, extract_plan_facts
@@ -55,6 +51,7 @@ from etcd_dr.domain.recovery.replacement import (
     replaced_members,
     replacement_candidates,
 )
+from etcd_dr.domain.recovery.situation import RecoverySituation
 from etcd_dr.domain.recovery.source_choice import snapshot_source, survivor_source
 from etcd_dr.domain.recovery.start_and_repair import (
     no_action_candidate,

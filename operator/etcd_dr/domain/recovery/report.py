@@ -20,10 +20,11 @@ from pydantic import AwareDatetime, Field
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.kubeadm.machine_tasks import new_machine_tasks
 from etcd_dr.domain.kubeadm.serving_certificates import serving_certificate_tasks
+from etcd_dr.domain.kubeadm.worker_tasks import worker_tasks
 from etcd_dr.domain.nodes.environment import reset_passwords_hint
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.general_advice import general_advice, snapshot_argument
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState, StepFacts
+from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState, StepFacts, names_in
 from etcd_dr.domain.recovery.losses import Loss, RecoveryRecord, describe_loss
 from etcd_dr.domain.recovery.plan import ExpectedCluster, MemberFact, Plan
 from etcd_dr.domain.recovery.steps import AwaitCluster, StartEtcd, StopEtcd
@@ -33,7 +34,6 @@ from etcd_dr.domain.recovery.version_advice import (
     VERSION_DIFFERS,
     group_by_value,
 )
-from etcd_dr.domain.recovery.worker_tasks import names_in, worker_tasks
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.stale_state import delete_nodes_hint
 from etcd_dr.domain.talos.steps import TalosVerifyCluster

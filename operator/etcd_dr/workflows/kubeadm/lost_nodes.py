@@ -10,10 +10,10 @@ from etcd_dr.concurrency import run_all
 from etcd_dr.domain.kubeadm.cluster_records import NODE_KEY, ClusterRecords
 from etcd_dr.domain.kubeadm.endpoint_references import SEARCHED_COLLECTIONS, EndpointChange, EndpointReference
 from etcd_dr.domain.kubeadm.webhook_deadlocks import WebhookExemption, find_webhook_nodes, predict_deadlocks
+from etcd_dr.domain.kubeadm.worker_tasks import format_names
 from etcd_dr.domain.nodes.node_objects import NodeMarks
 from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.domain.recovery.journal import StepFacts
-from etcd_dr.domain.recovery.worker_tasks import format_names
 from etcd_dr.workflows.kubeadm.access import kubeadm_node
 from etcd_dr.workflows.kubeadm.blueprint import Blueprint
 from etcd_dr.workflows.recovery.execution import RecoveryExecution

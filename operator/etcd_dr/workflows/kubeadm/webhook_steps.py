@@ -14,9 +14,8 @@ from etcd_dr.domain.kubeadm.machine_findings import exemptions_of
 from etcd_dr.domain.kubeadm.steps import AwaitNodes, RelaxWebhooks, RestoreWebhooks
 from etcd_dr.domain.kubeadm.webhook_deadlocks import WebhookExemption
 from etcd_dr.domain.objects.relaxed_webhooks import CONDITION_NAME, restore_webhooks_hint
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.journal import StepFacts, names_in
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.worker_tasks import names_in
 from etcd_dr.errors import EtcdDrError, KubernetesError
 from etcd_dr.ports.kubernetes import ApiServer
 from etcd_dr.workflows.kubeadm.access import call_server, checked_facts, planned_setup

@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from etcd_dr.domain.kubeadm.machine_findings import exemptions_of, relaxes_webhooks
-from etcd_dr.domain.recovery.journal import StepFacts
-from etcd_dr.domain.recovery.worker_tasks import names_in
+from etcd_dr.domain.recovery.journal import StepFacts, names_in
 from etcd_dr.domain.stale_state import fail_open_hint
 from etcd_dr.hints import hint
 from etcd_dr.ports.kubernetes import ApiServer, ServiceWebhook

@@ -30,9 +30,9 @@ from etcd_dr.domain.recovery.candidate import (
     RecoveryMethod,
 )
 from etcd_dr.domain.recovery.new_cluster import quota_usage_by_member
-from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts, PlanOrigin, extract_plan_facts
 from etcd_dr.domain.recovery.planner import build_plan, choose_candidate, propose_candidates
+from etcd_dr.domain.recovery.situation import RecoverySituation
 from etcd_dr.domain.recovery.source_choice import (
     LogReadResult,
     select_log_restore_point,

@@ -22,7 +22,7 @@ from etcd_dr.domain.recovery.assessment import (
     RevisionRegression,
 )
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions
-from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
+from etcd_dr.domain.recovery.situation import RecoverySituation
 from etcd_dr.domain.recovery.step_list import StepList
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Failure

@@ -21,9 +21,9 @@ from etcd_dr.domain.recovery.assessment import (
 )
 from etcd_dr.domain.recovery.assessor import assess
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
-from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin
 from etcd_dr.domain.recovery.planner import build_plan, propose_candidates
+from etcd_dr.domain.recovery.situation import RecoverySituation
 from etcd_dr.domain.talos.node_state import MountUsage, ServiceReport, TalosReport, TalosVersion
 from etcd_dr.errors import Failure
 from fakes.catalog import catalog_of, snapshot

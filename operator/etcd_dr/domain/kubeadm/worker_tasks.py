@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.journal import StepFacts, names_in
 from etcd_dr.domain.stale_state import is_kubernetes_name
 from etcd_dr.hints import ShellCommand, hint
 
@@ -15,10 +15,6 @@ _MAX_NAMES_IN_COMMAND = 50
 def format_names(names: Sequence[str]) -> str:
     omitted = len(names) - _MAX_LISTED_NAMES
     return ", ".join(names[:_MAX_LISTED_NAMES]) + (f" and {omitted} more" if omitted > 0 else "")
-
-
-def names_in(facts: StepFacts, key: str) -> list[str]:
-    return str(facts[key]).split(", ") if facts.get(key) else []
 
 
 def worker_tasks(kubernetes: StepFacts) -> Iterator[str]:
