@@ -28,6 +28,7 @@ from etcd_dr.workflows.recovery.past_recoveries import JournalSource
 from etcd_dr.workflows.recovery.plan import PlanAuthor
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
+from etcd_dr.workflows.talos.assess import TalosEvidenceReader
 from etcd_dr.workflows.talos.config_files import parse_user_config
 from etcd_dr.workflows.talos.member_data import read_talos_data
 from etcd_dr.workflows.talos.node_steps import ReadOnlyTalosControlPlane
@@ -108,8 +109,10 @@ class TalosHarness(FakeEnvironment):
             archive=self.archive,
             journals=[JournalSource(self._journal)],
             new_nodes=[ADDRESSES[name] for name in self._world.blank_machines],
-            read_talos_configs=lambda _: [parse_user_config(CONFIG_FILE, self.config_file.encode()).stored],
-            read_talos_data=partial(read_talos_data, dependencies=self.ports, cache={}),
+            evidence_reader=TalosEvidenceReader(
+                read_configs=lambda _: [parse_user_config(CONFIG_FILE, self.config_file.encode()).stored],
+                read_data=partial(read_talos_data, dependencies=self.ports, cache={}),
+            ),
         )
         statements = {ADDRESSES[name]: UserDeclaration.LOST for name in self._lost}
         observed = assess_cluster(ports, self.layout.cluster, statements=statements)

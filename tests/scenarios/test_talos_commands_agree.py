@@ -24,6 +24,7 @@ from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.workflows.nodes.examine import EtcdCheckOptions
 from etcd_dr.workflows.recovery.assess import AssessPorts, assess_cluster
+from etcd_dr.workflows.talos.assess import TalosEvidenceReader
 from etcd_dr.workflows.talos.examine import examine_talos
 from etcd_dr.workflows.talos.node_steps import ReadOnlyTalosControlPlane
 from fakes.context import fake_context
@@ -47,7 +48,9 @@ class CommandResults:
         observer = make_talos_observer(fleet, clock=clock)
         etcd = EtcdCheckOptions(observer.observe)
         plane = ReadOnlyTalosControlPlane(fleet, call_deadline=60.0)
-        ports = AssessPorts(fake_context(clock=clock), observer=observer, control_plane=plane)
+        ports = AssessPorts(
+            fake_context(clock=clock), observer=observer, control_plane=plane, evidence_reader=TalosEvidenceReader()
+        )
         return cls(
             examine_talos(fleet, fleet.nodes(), probe=FakePorts(True), clock=clock, deadline=60.0, etcd=etcd),
             health_report(observer.observe(), cluster="prod", platform="talos"),

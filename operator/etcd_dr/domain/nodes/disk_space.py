@@ -8,5 +8,9 @@ _OVERHEAD_FACTOR = 1.05
 """A size multiplier that accounts for the Raft snapshot file, directories and file system overhead."""
 
 
+def uploaded_size_bytes(source_bytes: int) -> int:
+    return int(source_bytes * _OVERHEAD_FACTOR)
+
+
 def restored_size_bytes(source_bytes: int) -> int:
     return int((source_bytes + WAL_BYTES) * _OVERHEAD_FACTOR)

@@ -1,13 +1,10 @@
-"""The input and result types of a cluster assessment, and the rules that determine its quorum status.
+"""The input and result types of a cluster assessment.
 
 - A member is permanently lost only if its data is wiped, damaged or from another cluster, or if the user declares it
   lost. A member that is merely unreachable has an unknown state.
 - Each verdict includes evidence that the user can check.
 - A user's declaration never overrides an observation. For example, a responding member is not considered lost.
 - A failed probe is recorded in the input as a failure. It is never omitted.
-- The cluster has quorum if etcd confirms it. Quorum is permanently lost if the remaining voting members, including
-  those in an unknown state, cannot form a majority.
-- Running members that reject connections from etcd-dr may still have quorum.
 """
 
 from __future__ import annotations
@@ -26,6 +23,7 @@ from etcd_dr.domain.members.cluster_view import is_leaderless
 from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, Observation, ProbeResult
 from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
+from etcd_dr.domain.nodes.expectations import ControlPlaneFacts
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.pods.owners import OwningController
@@ -141,6 +139,7 @@ class MemberAssessment:
     - `is_disputed` is true if a recovery found different data on the members, and could not tell which is correct.
     - `predates_recovery` is true if a later recovery superseded the member's data.
     - `rejects_client` is true if the member denies access to etcd-dr but may be serving other clients.
+    - `is_new_machine` is true if the node is a blank machine, or the user specified it with `--new-node`.
     - `foreign_observation` is set if the endpoint belongs to another cluster.
     """
 
@@ -174,6 +173,7 @@ class MemberAssessment:
     is_disputed: bool = False
     predates_recovery: bool = False
     rejects_client: bool = False
+    is_new_machine: bool = False
     member: Member | None = None
     inspection: NodeInspection | None = None
     observation: EndpointObservation | None = None
@@ -191,15 +191,7 @@ class MemberAssessment:
 
     @property
     def launch(self) -> LaunchConfig | None:
-        return self.node_state.value.etcd if self.node_state.value else None
-
-    @property
-    def is_new_machine(self) -> bool:
-        """Whether the user specified the node with `--new-node`, or the node is a blank kubeadm or Talos machine."""
-        if self.talos is not None and not self.is_empty:
-            return False  # The node authenticates as part of this cluster and has data, so it is no longer new.
-        is_blank = self.needs_kubeadm or self.maintenance is not None
-        return is_blank or (self.inspection is not None and self.inspection.is_new)
+        return self.report.etcd if self.report else None
 
     @property
     def maintenance(self) -> MaintenanceMachine | None:
@@ -208,7 +200,7 @@ class MemberAssessment:
     @property
     def needs_kubeadm(self) -> bool:
         """Whether the node is a blank machine, on which kubeadm has to create the member."""
-        return self.node_state.value is not None and self.node_state.value.is_blank
+        return self.report is not None and self.report.is_blank
 
     @property
     def configured_name(self) -> str:
@@ -252,7 +244,7 @@ class MemberAssessment:
 
     @property
     def data(self) -> DataState | None:
-        return self.node_state.value.data if self.node_state.value else None
+        return self.report.data if self.report else None
 
     @property
     def talos(self) -> TalosReport | None:
@@ -384,6 +376,8 @@ class Assessment:
       cluster may still be running.
     - `written_revisions` excludes ranges skipped by a revision bump.
     - `urgent_actions` lists steps to prevent imminent data loss.
+    - `split_brain_problem` is set if the nodes may run two clusters that cannot be told apart by their IDs.
+    - `stored_control_plane` describes the control plane at the time of the newest snapshot.
     """
 
     cluster: str
@@ -409,7 +403,8 @@ class Assessment:
     regression: RevisionRegression | None = None
     server: DistributionServer | None = None
     committed_revision: int = 0
-    talos_version: str = ""
+    split_brain_problem: str = ""
+    stored_control_plane: ControlPlaneFacts | None = None
     is_store_unrelated: bool = False
     store_ownership: StoreOwnership = StoreOwnership()
     uncompared_members: tuple[str, ...] = ()
@@ -465,23 +460,6 @@ class Assessment:
             return command
         serving = (other.node for other in self.members if other.verdict is MemberVerdict.HEALTHY and other.node)
         return self.pods.fill_placeholders(command, pod=member.node or "POD", serving=next(serving, "POD"))
-
-    @property
-    def split_brain_problem(self) -> str:
-        member_ids_by_node = {
-            m.node: m.talos.listed_ids for m in self.members if m.talos is not None and m.talos.listed_ids
-        }
-        if len(set(member_ids_by_node.values())) < 2:
-            return ""
-        details = "; ".join(
-            f"{node} lists {', '.join(map(format_etcd_id, ids))}" for node, ids in member_ids_by_node.items()
-        )
-        return hint(
-            f"the nodes have different member lists, so there may be two clusters ({details})",
-            "Save a snapshot of each cluster:",
-            ShellCommand("etcd-dr snapshot save --endpoint NODE"),
-            "Then decide which cluster to keep, and manually wipe the nodes of the other cluster.",
-        )
 
     @property
     def cluster_id_label(self) -> str:
@@ -576,7 +554,7 @@ class NodeInspection:
     wal: WalPosition | None = None
     is_new: bool = False
     given_name: str = ""
-    """The name in `--new-node` on Talos, where `node` is always the address."""
+    """The name in `--new-node`, if the platform names its nodes after their addresses."""
 
     @property
     def maintenance(self) -> MaintenanceMachine | None:
@@ -584,7 +562,7 @@ class NodeInspection:
 
     @property
     def is_new_machine(self) -> bool:
-        return self.is_new or (self.node_state.value is not None and self.node_state.value.is_blank)
+        return self.is_new or (self.report is not None and self.report.is_blank)
 
     @property
     def report(self) -> NodeReport | None:
@@ -592,11 +570,11 @@ class NodeInspection:
 
     @property
     def launch(self) -> LaunchConfig | None:
-        return self.node_state.value.etcd if self.node_state.value else None
+        return self.report.etcd if self.report else None
 
     @property
     def data(self) -> DataState | None:
-        return self.node_state.value.data if self.node_state.value else None
+        return self.report.data if self.report else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -630,7 +608,7 @@ class AssessmentInput:
     - `in_progress` describes an unfinished recovery, which may be running or abandoned.
     - `is_observed_last` is true if the members were queried after their nodes were inspected.
     - `foreign_catalogs` has the catalog of each store that belongs to another cluster than the main store, by name.
-    - `talos_ca_id` is the cluster ID of Talos nodes, which is known even if etcd is down.
+    - `ca_cluster_id` is derived from the nodes' CA, and identifies the cluster if the platform hides etcd's cluster ID.
     """
 
     cluster: str
@@ -650,11 +628,11 @@ class AssessmentInput:
     member_faults: Mapping[str, MemberFault] = field(default_factory=dict)
     foreign_catalogs: Mapping[str, Catalog] = field(default_factory=dict)
     comparison: DataComparison = field(default_factory=DataComparison)
-    talos_ca_id: int | None = None
+    ca_cluster_id: int | None = None
     live_api_servers: tuple[str, ...] = ()
 
     def data_cluster_id(self, data: DataState) -> int | None:
-        return data.cluster_id if self.talos_ca_id is None or data.is_empty else self.talos_ca_id
+        return data.cluster_id if self.ca_cluster_id is None or data.is_empty else self.ca_cluster_id
 
     @property
     def snapshots(self) -> tuple[Snapshot, ...]:

@@ -25,8 +25,8 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
     UserDeclaration,
 )
+from etcd_dr.domain.recovery.assessment_rules import assessment_rules
 from etcd_dr.domain.recovery.divergence import Divergence, detect_divergence
-from etcd_dr.domain.recovery.kubernetes_layout import find_kubernetes_layout
 from etcd_dr.domain.recovery.member_table import MemberTable, build_member_table
 from etcd_dr.domain.recovery.member_verdicts import (
     ClusterEvidence,
@@ -51,7 +51,6 @@ from etcd_dr.domain.snapshots.mass_deletion import MassDeletionThresholds, find_
 from etcd_dr.domain.snapshots.revision_bump import highest_logged, written_range, written_ranges
 from etcd_dr.domain.snapshots.timeline import ACCEPT_HINT
 from etcd_dr.domain.stored_membership import RoleEvidence
-from etcd_dr.domain.talos.new_machines import skip_if_declared_lost
 from etcd_dr.domain.text import format_count
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import AccessDenied, ConfigError, MemberNotAsked, TlsRefused, UsageError
@@ -70,17 +69,18 @@ def assess(inputs: AssessmentInput) -> Assessment:
     )
     inputs = replace(inputs, inspections=inspections)
 
+    rules = assessment_rules(inputs.platform)
     view = _build_view(inputs)
     cluster_id, id_mismatch = _determine_cluster_id(inputs, view)
     table = build_member_table(inputs, view, cluster_id=cluster_id)
     _validate_declarations(inputs, table)
-    kubernetes = find_kubernetes_layout(inputs, table.rows)
+    kubernetes = rules.kubernetes_layout(inputs, table.rows)
     if separate := {inspection.node for inspection in kubernetes.separate_nodes}:
         inputs = replace(inputs, inspections=tuple(node for node in inspections if node.node not in separate))
         cluster_id, id_mismatch = _determine_cluster_id(inputs, view)
         table = build_member_table(inputs, view, cluster_id=cluster_id)
     inputs = replace(inputs, declarations={**_replaced_by_name(table), **inputs.declarations})
-    table = replace(table, rows=tuple(skip_if_declared_lost(row, inputs.declarations) for row in table.rows))
+    table = replace(table, rows=tuple(rules.prepare_member(row, inputs.declarations) for row in table.rows))
     cluster, quorum_reason = _gather_evidence(inputs, view, table, cluster_id)
     members = tuple(evaluate_member(row, cluster) for row in table.rows)
     members = classify_histories(members, inputs, cluster_id=cluster_id, has_quorum=cluster.has_quorum)
@@ -106,8 +106,9 @@ def assess(inputs: AssessmentInput) -> Assessment:
         quorum=verdict.quorum,
         reason=verdict.reason,
         diagnostic_steps=verdict.diagnostic_steps,
-        etcd_version=most_common_version([member.version for member in members]) or next(versions, None),
-        talos_version=_talos_version(inputs, members),
+        etcd_version=_most_common_version([member.version for member in members]) or next(versions, None),
+        stored_control_plane=inputs.snapshots[-1].control_plane if inputs.snapshots else None,
+        split_brain_problem=rules.detect_split_brain(members),
         highest_observed_revision=_highest_observed_revision(inputs, members),
         last_alive_at=inputs.at if cluster.has_quorum else _last_alive_at(inputs, members),
         notes=(
@@ -138,7 +139,7 @@ def assess(inputs: AssessmentInput) -> Assessment:
         ),
         urgent_actions=(
             *_deleted_files_advice(members),
-            *_block_scheduling_advice(members),
+            *rules.urgent_actions(members),
             *hidden_warnings(inputs.catalog.value, is_critical=True),
         ),
         server=next((m.launch.server for m in members if m.launch is not None and m.launch.server), inputs.server),
@@ -162,15 +163,6 @@ def assess(inputs: AssessmentInput) -> Assessment:
         data_conflict=inputs.comparison.conflict or cluster.divergence.conflict or data_problem,
         committed_revision=highest_committed_revision(inputs, assessment),
     )
-
-
-def _talos_version(inputs: AssessmentInput, members: Sequence[MemberAssessment]) -> str:
-    """Return the oldest Talos version on the nodes that have data, or else the version in the newest snapshot."""
-    releases = [m.talos.release for m in members if m.talos is not None and m.has_data and m.talos.release.numbers]
-    if releases:
-        return min(releases, key=lambda release: release.numbers or ()).tag
-    facts = inputs.snapshots[-1].control_plane if inputs.snapshots else None
-    return facts.talos_version if facts is not None else ""
 
 
 def _members_to_compare(
@@ -387,22 +379,6 @@ def _deleted_files_advice(members: Sequence[MemberAssessment]) -> Iterator[str]:
         yield advice
 
 
-def _block_scheduling_advice(members: Sequence[MemberAssessment]) -> Iterator[str]:
-    reports = [state.pods for m in members if (state := m.node_state.value) is not None and state.pods is not None]
-    can_schedule = any(
-        report.statefulset is not None and not report.statefulset.is_scheduling_blocked for report in reports
-    )
-    if can_schedule and (empty := [m.node for m in members if m.verdict is MemberVerdict.WIPED]):
-        yield (
-            hint(
-                f"The StatefulSet keeps starting {', '.join(empty)} without data, which can bootstrap an empty "
-                "cluster.",
-                "Block pod scheduling before you do anything else:",
-                ShellCommand("etcd-dr recover block-pods"),
-            )
-        )
-
-
 def _last_alive_at(inputs: AssessmentInput, members: Sequence[MemberAssessment]) -> datetime | None:
     write_times = [m.written_at for m in members if m.written_at is not None]
     snapshot_times = [s.taken_at for s in inputs.snapshots if s.summary.source_kind != "import"]
@@ -580,7 +556,7 @@ def _notes(
             yield member.unlisted_note
 
 
-def most_common_version(texts: list[str | None]) -> str | None:
+def _most_common_version(texts: list[str | None]) -> str | None:
     counts = Counter(v for v in (EtcdVersion.parse(text) for text in texts if text) if v is not None)
     best = min(counts, key=lambda version: (-counts[version], version), default=None)
     return None if best is None else str(best)

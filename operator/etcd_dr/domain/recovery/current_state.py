@@ -1,4 +1,4 @@
-"""TODO."""
+"""Summarize an assessment for the status of a past recovery."""
 
 from __future__ import annotations
 

@@ -34,7 +34,7 @@ def find_kubernetes_layout(inputs: AssessmentInput, rows: Iterable[MemberAssessm
 
     # Without a member list, every node counts as a voter unless it is known to have no etcd.
     unmatched = [row for row in rows if row.member is None and (row.node_state.value is not None or not row.is_voter)]
-    nodes = [row.inspection for row in unmatched if row.inspection is not None and inputs.platform != "talos"]
+    nodes = [row.inspection for row in unmatched if row.inspection is not None]
     return KubernetesLayout(
         has_data=bool(registered) or (expects is not None and bool(expects.is_kubernetes)),
         registered=tuple(registered),

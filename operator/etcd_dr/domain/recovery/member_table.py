@@ -65,7 +65,7 @@ def build_member_table(inputs: AssessmentInput, view: ClusterView, *, cluster_id
         source = f"the response of {view.members_from}"
     else:
         # Without a member list, new machines count as voters. Only Talos then still requires every old node's state.
-        is_unrelated = inputs.talos_ca_id is not None and find_unrelated_cluster_ids(inputs)
+        is_unrelated = inputs.ca_cluster_id is not None and find_unrelated_cluster_ids(inputs)
         snapshots = () if is_unrelated else inputs.snapshots
         manifest = next((s.manifest for s in reversed(snapshots) if s.manifest.topology), None)
         members = manifest.members if manifest else ()
@@ -274,6 +274,7 @@ def _build_row(
         evidence=(),
         node_state=inspection.node_state if inspection else NOT_PROBED,
         endpoint=queried.endpoint if queried else next(iter(client_urls), ""),
+        is_new_machine=inspection is not None and inspection.is_new_machine,
         member=member,
         inspection=inspection,
         observation=observation,

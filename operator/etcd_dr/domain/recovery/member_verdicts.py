@@ -14,12 +14,11 @@ detected only by comparing the data directory with the rest of the cluster (`Clu
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from etcd_dr.domain.cluster import MemberStatus, compute_member_id, format_etcd_id, parse_etcd_id, quorum_size
+from etcd_dr.domain.cluster import MemberStatus, format_etcd_id, parse_etcd_id
 from etcd_dr.domain.health.faults import FaultEvidence, fault_evidence, has_only_wal, is_disk_full, stale_peer_urls
 from etcd_dr.domain.health.log_causes import (
     Cause,
@@ -35,7 +34,6 @@ from etcd_dr.domain.health.log_times import lines_since
 from etcd_dr.domain.members.cluster_view import ClusterView, is_leaderless, listed_alarms, rejects_client
 from etcd_dr.domain.members.observation import EndpointObservation, to_remote_time
 from etcd_dr.domain.nodes.etcd import DataState
-from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.assessment import (
     AssessmentInput,
@@ -44,6 +42,7 @@ from etcd_dr.domain.recovery.assessment import (
     MemberVerdict,
     UserDeclaration,
 )
+from etcd_dr.domain.recovery.assessment_rules import AssessmentRules, assessment_rules
 from etcd_dr.domain.recovery.divergence import Divergence
 from etcd_dr.domain.recovery.regressions import snapshots_for_cluster
 from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION, WrittenRevisions, written_range, written_ranges
@@ -54,8 +53,6 @@ from etcd_dr.hints import ShellCommand, hint
 
 # The progress at which a learner can be promoted (readyPercentThreshold in server/etcdserver/server.go).
 _LEARNER_READY_RATIO = 0.9
-# All pods of a new StatefulSet are assumed to start within this period.
-_INITIAL_STARTUP_PERIOD = timedelta(minutes=10)
 _RECENT_LOG_PERIOD = timedelta(minutes=1)
 
 
@@ -75,6 +72,10 @@ class ClusterEvidence:
     alarms: Mapping[int, tuple[str, ...]]
     divergence: Divergence
     recorded_revision: int = 0
+
+    @property
+    def rules(self) -> AssessmentRules:
+        return assessment_rules(self.inputs.platform)
 
     def is_wiped(self, row: MemberAssessment, data: DataState) -> bool:
         """Return whether the data directory is empty or has only the files that etcd creates on an empty disk.
@@ -121,38 +122,8 @@ class ClusterEvidence:
         )
 
     def detect_later_bootstrap(self, data: DataState) -> str:
-        """Return evidence that the running cluster was bootstrapped after `data` was created, or an empty string.
-
-        The check uses member IDs and creation times instead of revisions. A properly replaced member gets a new ID. A
-        member that has its original ID but a much newer data directory must therefore have restarted on an empty disk.
-        In a StatefulSet, such a restart can happen automatically.
-        """
-        inputs = self.inputs
-        created_at = data.created_at
-        if not self.has_quorum or created_at is None or not get_platform(inputs.platform).recreates_members:
-            return ""
-        snapshot_times = (
-            s.taken_at
-            for s in snapshots_for_cluster(inputs.snapshots, [data.cluster_id or 0])
-            if s.taken_at > created_at
-        )
-        running_since = min([created_at + _INITIAL_STARTUP_PERIOD, *snapshot_times])
-        recreated_nodes = []
-        for inspection in inputs.inspections:
-            launch = inspection.launch
-            other = inspection.data
-            if launch is None or other is None or other.created_at is None or other.created_at <= running_since:
-                continue
-            token = launch.settings.get("initial-cluster-token", "etcd-cluster")
-            if other.member_id == compute_member_id(launch.peer_urls, token):
-                recreated_nodes.append(inspection.node)
-        if len(recreated_nodes) < quorum_size(len(inputs.inspections)):
-            return ""
-        return (
-            "This member may have the only copy of the cluster's original data. "
-            f"Other members ({', '.join(recreated_nodes)}) restarted on empty PVCs. "
-            "They may have bootstrapped an empty cluster with the same member IDs"
-        )
+        """Return evidence that the running cluster was bootstrapped after `data` was created, or an empty string."""
+        return self.rules.detect_later_bootstrap(self.inputs, data) if self.has_quorum else ""
 
     def is_suspected_corrupt(self, member_id: int | None) -> bool:
         if member_id is None or member_id in self.divergence.matching:
@@ -347,15 +318,15 @@ class _MemberEvaluator:
         elif not self._cluster.is_wiped(self._row, data):
             self._evaluate_data(state, data, findings)
         elif state.is_blank:
-            self._verdict = MemberVerdict.WIPED
-            self._evidence.append(f"{state.name}: the machine is blank")
-            self._record_contradiction(UserDeclaration.INTACT, "its machine is blank")
+            self._mark_unconfigured(state, "blank")
         elif self._row.is_voter and member and not member.name:
             self._verdict = MemberVerdict.NEVER_STARTED
             self._evidence.append(
                 f"the member was added to the cluster but never started. Node {state.name} has no data yet, but the "
                 "member already counts toward quorum"
             )
+        elif machine_state := self._cluster.rules.unconfigured_state(state):
+            self._mark_unconfigured(state, machine_state)
         else:
             self._mark_wiped(state, data)
         if self._verdict is MemberVerdict.DOWN:
@@ -368,25 +339,19 @@ class _MemberEvaluator:
         is_nospace_cleared = alarms is not None and all(alarm.kind != "NOSPACE" for alarm in alarms)
         return tuple(finding for finding in findings if not (is_nospace_cleared and finding.cause is Cause.NO_SPACE))
 
+    def _mark_unconfigured(self, state: NodeReport, machine_state: str) -> None:
+        self._verdict = MemberVerdict.WIPED
+        self._evidence.append(f"{state.name}: the machine is {machine_state}")
+        self._record_contradiction(UserDeclaration.INTACT, f"its machine is {machine_state}")
+
     def _mark_wiped(self, state: NodeReport, data: DataState) -> None:
         self._verdict = MemberVerdict.WIPED
-        if state.maintenance is not None:
-            self._evidence.append(f"{state.name}: the machine is in maintenance mode")
-            self._record_contradiction(UserDeclaration.INTACT, "its machine is in maintenance mode")
-            return
         revision = self._cluster.recorded_revision
         description = f"{data.directory} {'is empty' if data.exists else 'does not exist'}"
         if not data.is_empty:
             before = f" (the cluster was at revision {revision})" if revision else ""
             description = f"{data.directory} contains only a new, empty database{before}"
-        explanation = hint(
-            "An unmounted disk looks the same as a wiped disk. Check on the node that the data disk is mounted:",
-            ShellCommand(f"findmnt -T {shlex.quote(data.directory)}"),
-        )
-        if state.pods is not None:
-            explanation = "If a PVC is deleted, the StatefulSet recreates it empty."
-        if state.talos is not None:
-            explanation = f"The state of the etcd service is {state.talos.etcd.state or 'unknown'}."
+        explanation = self._cluster.rules.explain_missing_data(state, data)
         if moved := data.moved_manually:
             explanation = f"Member data was found in {', '.join(moved)}."
         self._evidence.append(hint(f"{state.name}: {description}", explanation))
@@ -514,12 +479,12 @@ class _MemberEvaluator:
             )
         else:
             self._evidence.append(f"node {inspection.node} ({inspection.location}) was not inspected")
-        # In etcd's member list, only members that have never started lack a name. Talos may also omit names for a while
-        # after a reboot.
-        is_etcd_list = (
-            bool(self._cluster.view.members) and not get_platform(self._cluster.inputs.platform).has_machine_api
-        )
-        if inspection is None and member and not member.name and is_etcd_list:
+        if (
+            inspection is None
+            and member
+            and self._cluster.view.members
+            and self._cluster.rules.has_never_started(member)
+        ):
             self._verdict = MemberVerdict.NEVER_STARTED
             self._evidence.append(
                 "the member was added to the cluster but never started. It already counts toward quorum. The other "

@@ -21,7 +21,7 @@ from etcd_dr.domain.recovery.assessment import Assessment, MemberFault
 from etcd_dr.domain.recovery.candidate import Candidate
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState
 from etcd_dr.domain.recovery.plan import Plan, extract_plan_facts
-from etcd_dr.domain.recovery.steps import AwaitMembersStep, SetDataAside, VerifyClusterStep
+from etcd_dr.domain.recovery.steps import AwaitMembersStep, VerifyClusterStep
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import (
@@ -30,7 +30,6 @@ from etcd_dr.domain.snapshots.verification import (
     VerificationOrigin,
     VerificationResult,
 )
-from etcd_dr.domain.talos.steps import TalosWipe
 
 _SEPARATOR = "\n"
 
@@ -87,7 +86,7 @@ def find_member_faults(recoveries: Sequence[PastRecovery]) -> dict[str, MemberFa
 
 
 def _members_with_new_data(plan: Plan) -> Iterator[str]:
-    nodes = {step.node for step in plan.steps if isinstance(step, SetDataAside | TalosWipe)}
+    nodes = {step.node for step in plan.steps if step.removes_data}
     return (member.name for member in plan.facts.members if member.node in nodes)
 
 

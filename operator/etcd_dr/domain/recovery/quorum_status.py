@@ -1,4 +1,9 @@
-"""TODO."""
+"""Determine whether a cluster has quorum or can regain it, based on the verdicts of its members.
+
+- The cluster has quorum if etcd confirms it. Quorum is permanently lost if the remaining voting members, including
+  those in an unknown state, cannot form a majority.
+- Running members that reject connections from etcd-dr may still have quorum.
+"""
 
 from __future__ import annotations
 

@@ -39,7 +39,6 @@ from etcd_dr.domain.health.faults import has_only_wal
 from etcd_dr.domain.members.cluster_view import ClusterView, status_of
 from etcd_dr.domain.members.quorum import evaluate_quorum
 from etcd_dr.domain.nodes.etcd import DataState
-from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     AssessmentInput,
@@ -49,6 +48,7 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
     RevisionRegression,
 )
+from etcd_dr.domain.recovery.assessment_rules import assessment_rules
 from etcd_dr.domain.recovery.shared_history import compare_with_snapshot
 from etcd_dr.domain.snapshots.live_loss import is_from_reset_cluster
 from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION, highest_logged, revision_of, written_range
@@ -252,14 +252,6 @@ def _last_snapshot_before_rebootstrap(
 def _regression_from_store(
     newest_member: MemberAssessment, stored: str, revision: int, flags: str, *, assessment: Assessment
 ) -> RevisionRegression:
-    advice = "If a member still has the data, do not restore. See `etcd-dr docs recover-quorum`."
-    has_volumes = get_platform(assessment.platform).recreates_members
-    if has_volumes or assessment.is_talos:
-        holder = "a Released volume or a member" if has_volumes else "a node"
-        advice = hint(
-            f"If {holder} still has the data, choose it from the list of all recovery methods:",
-            ShellCommand("etcd-dr recover run"),
-        )
     cause = hint(
         "The cluster was bootstrapped again with empty data, or restored outside etcd-dr.",
         "If the stored data is instead from a recovery that you aborted, do not restore it.",
@@ -276,7 +268,7 @@ def _regression_from_store(
         "does not "
         "restore it",
         new_revisions=_written_since_start(newest_member),
-        advice=hint(cause, advice),
+        advice=hint(cause, assessment_rules(assessment.platform).surviving_data_hint),
         command=f"etcd-dr recover plan --allow-data-loss {flags}",
     )
 

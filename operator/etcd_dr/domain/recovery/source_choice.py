@@ -35,6 +35,7 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.external_backups.ledger import group_backups_by_cluster
 from etcd_dr.domain.health.faults import has_only_wal
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
+from etcd_dr.domain.recovery.assessment_rules import assessment_rules
 from etcd_dr.domain.recovery.candidate import (
     NO_PRECONDITIONS,
     REQUESTED_RESTORE_POINT,
@@ -451,23 +452,29 @@ def _truncate_skipped(skipped: list[str]) -> tuple[str, ...]:
 
 @dataclass(frozen=True, slots=True)
 class SurvivorChoice:
-    """The surviving member that was chosen for a rebuild, or the reason why no member is usable."""
+    """The surviving member that was chosen for a rebuild, or the reason why no member is usable.
+
+    `unreadable_advice` has a hint for each of the `unreadable_members`.
+    """
 
     survivor: MemberAssessment | None
     reasons: tuple[str, ...] = ()
     preconditions: Preconditions = NO_PRECONDITIONS
     unreadable_members: tuple[MemberAssessment, ...] = ()
+    unreadable_advice: tuple[str, ...] = ()
 
 
 def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorChoice:
     survivors = [m for m in assessment.members if _is_usable_source(m)]
     unreadable = tuple(m for m in assessment.members if m not in survivors and _has_unreadable_data(m))
+    advice = tuple(_unreadable_data_advice(assessment, member) for member in unreadable)
     if not survivors:
         reason = "no member with usable data was found"
         if unreadable:
-            advice = dict.fromkeys(map(_unreadable_data_advice, unreadable))
-            reason = hint(f"cannot read the data of {', '.join(m.name for m in unreadable)}", *advice)
-        return SurvivorChoice(None, preconditions=Preconditions(reason), unreadable_members=unreadable)
+            reason = hint(f"cannot read the data of {', '.join(m.name for m in unreadable)}", *dict.fromkeys(advice))
+        return SurvivorChoice(
+            None, preconditions=Preconditions(reason), unreadable_members=unreadable, unreadable_advice=advice
+        )
     has_applied_index = all(m.applied_index is not None for m in survivors)
     survivors.sort(key=lambda member: _survivor_sort_key(member, has_applied_index=has_applied_index))
     requested = next((m for m in survivors if m.name == options.member), None)
@@ -477,6 +484,7 @@ def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorCho
             None,
             preconditions=Preconditions(f"{options.member} has no usable data (members with usable data: {names})"),
             unreadable_members=unreadable,
+            unreadable_advice=advice,
         )
     best = requested or survivors[0]
     reasons = [
@@ -495,25 +503,23 @@ def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorCho
         if needs_confirmation
         else NO_PRECONDITIONS
     )
-    return SurvivorChoice(best, tuple(reasons), terms, unreadable)
+    return SurvivorChoice(best, tuple(reasons), terms, unreadable, advice)
 
 
 def unreadable_member_notes(choice: SurvivorChoice) -> tuple[str, ...]:
     return tuple(
-        hint(f"cannot read the data on {m.name}, which may be newer", _unreadable_data_advice(m))
-        for m in choice.unreadable_members
+        hint(f"cannot read the data on {member.name}, which may be newer", advice)
+        for member, advice in zip(choice.unreadable_members, choice.unreadable_advice, strict=True)
     )
 
 
-def _unreadable_data_advice(member: MemberAssessment) -> str:
+def _unreadable_data_advice(assessment: Assessment, member: MemberAssessment) -> str:
     if member.data is not None and member.data.is_lost_on_exit:
         return (
             f"Do not stop etcd on {member.node}. Its data files were deleted and exist only while etcd keeps them "
             "open. To retry reading them, create the plan again."
         )
-    if member.talos is not None:
-        return "Check that the talosconfig has the os:admin role, and that the scratch directory has enough space."
-    return f"Stop etcd on {member.node}, then create the plan again."
+    return assessment_rules(assessment.platform).unreadable_data_hint(member)
 
 
 def _has_unreadable_data(member: MemberAssessment) -> bool:

@@ -77,10 +77,10 @@ def _is_linked(inputs: AssessmentInput, catalog: Catalog, *, first_ids: Collecti
     stored_ids = [parse_etcd_id(snapshot.summary.cluster_id or snapshot.summary.talos_ca) for snapshot in snapshots]
     if not snapshots or stored_ids[-1] is None:
         return None
-    if snapshots[-1].summary.talos_ca is not None and inputs.talos_ca_id is None:
+    if snapshots[-1].summary.talos_ca is not None and inputs.ca_cluster_id is None:
         return None
     cluster_ids = _observed_cluster_ids(inputs)
-    if {*cluster_ids, inputs.talos_ca_id} & {*first_ids, *stored_ids} - {None}:
+    if {*cluster_ids, inputs.ca_cluster_id} & {*first_ids, *stored_ids} - {None}:
         return True
     topology = snapshots[-1].manifest.topology
     stored_urls = [url for member in topology for url in member.peer_urls]

@@ -1,10 +1,10 @@
-"""TODO."""
+"""Check whether the file systems of a Talos node have enough space for a restore."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-from etcd_dr.domain.nodes.disk_space import _OVERHEAD_FACTOR, restored_size_bytes
+from etcd_dr.domain.nodes.disk_space import restored_size_bytes, uploaded_size_bytes
 from etcd_dr.domain.talos.node_state import DATA_DIRECTORY, TalosReport
 
 _IMAGE_BYTES = 2 << 30
@@ -25,7 +25,7 @@ class DiskShortage:
 
 def required_free_bytes(source_bytes: int) -> int:
     """Return the free space needed for both the uploaded snapshot and the restored data directory."""
-    return int(source_bytes * _OVERHEAD_FACTOR) + restored_size_bytes(source_bytes)
+    return uploaded_size_bytes(source_bytes) + restored_size_bytes(source_bytes)
 
 
 def find_disk_shortages(talos: TalosReport, *, source_bytes: int, is_wiped: bool) -> list[DiskShortage]:
@@ -35,7 +35,7 @@ def find_disk_shortages(talos: TalosReport, *, source_bytes: int, is_wiped: bool
     separate partition. If `is_wiped` is true, the space that the planned wipe frees counts as available. File systems
     of unknown size are assumed to be large enough.
     """
-    upload = int(source_bytes * _OVERHEAD_FACTOR)
+    upload = uploaded_size_bytes(source_bytes)
     restored = restored_size_bytes(source_bytes)
     requirements = [(talos.mount("/var"), upload + restored, _IMAGE_BYTES)]
     if talos.has_etcd_volume:

@@ -20,13 +20,11 @@ from pathlib import PurePosixPath
 from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.members.urls import url_host_port
-from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     MemberAssessment,
     MemberVerdict,
     NodeInspection,
-    UserDeclaration,
 )
 from etcd_dr.domain.recovery.candidate import Candidate
 from etcd_dr.domain.recovery.step_list import StepList
@@ -39,8 +37,9 @@ from etcd_dr.domain.talos.maintenance import (
     predict_peer_addresses,
 )
 from etcd_dr.domain.talos.node_state import node_at
+from etcd_dr.domain.talos.reports import maintenance_machine, report_from_maintenance, talos_report
 from etcd_dr.domain.talos.steps import TalosApplyConfig, TalosCheckConfig, TalosCompareConfigs
-from etcd_dr.errors import Failure, NodeFault, TlsRefused
+from etcd_dr.errors import TlsRefused
 from etcd_dr.hints import ShellCommand, combine_problems, hint
 
 NO_STORED_CONFIG_HINT = hint(
@@ -85,17 +84,6 @@ class MachineSetup:
         return list(find_misfits(self.config.settings, self.machine, old_address=self.old_address))
 
 
-def skip_if_declared_lost(row: MemberAssessment, declarations: Mapping[str, UserDeclaration]) -> MemberAssessment:
-    """Treat a machine in maintenance mode as unreachable if the user declared it lost and did not specify it as new."""
-    declaration = declarations.get(row.name) or declarations.get(row.node)
-    if row.maintenance is None or row.inspection is None or row.inspection.is_new:
-        return row
-    if declaration is not UserDeclaration.LOST:
-        return row
-    state: ProbeResult[NodeReport] = ProbeResult.failed(Failure(NodeFault.code, "the machine is in maintenance mode"))
-    return replace(row, node_state=state, inspection=replace(row.inspection, node_state=state))
-
-
 def pair_machines(assessment: Assessment) -> dict[str, str]:
     """Map the node of each new machine to the lost member that it replaces, or to an empty string."""
     return {node: member.name if member else "" for node, member in _replaced_members(assessment).items()}
@@ -123,7 +111,7 @@ def plan_moves(assessment: Assessment) -> dict[str, str]:
         if failure is None or failure.code == TlsRefused.code:
             continue
         for member in assessment.members:
-            if _is_named_after(new, member) and member.talos is not None and member.is_empty:
+            if _is_named_after(new, member) and talos_report(member.report) is not None and member.is_empty:
                 moves[new.node] = member.node
     return moves
 
@@ -139,8 +127,8 @@ def with_moves(inspections: Sequence[NodeInspection], moves: Mapping[str, str]) 
         if occupant is not None and occupant.node_state.is_known:
             if not new.node_state.is_known:
                 by_node[target] = replace(occupant, is_new=True, given_name=by_node.pop(source).given_name)
-        elif new.maintenance is not None:
-            report = NodeReport.from_maintenance(target, new.maintenance, is_moved=True)
+        elif (machine := maintenance_machine(new.report)) is not None:
+            report = report_from_maintenance(target, machine, is_moved=True)
             by_node[target] = replace(
                 by_node.pop(source),
                 node=target,
@@ -181,14 +169,16 @@ def _replaced_members(assessment: Assessment) -> dict[str, MemberAssessment | No
 
 
 def _setup(new: MemberAssessment, replaced: MemberAssessment | None) -> MachineSetup | None:
-    machine = new.maintenance
+    machine = maintenance_machine(new.report)
     return MachineSetup(new.node, machine, _find_config(new, machine, replaced)) if machine is not None else None
 
 
 def _is_lost(member: MemberAssessment) -> bool:
     """Return whether the member's machine is gone. A member in an unknown state requires --assume-lost."""
-    is_unreachable = member.verdict in (MemberVerdict.SAID_LOST, MemberVerdict.UNKNOWN) and member.talos is None
-    return member.id is not None and (is_unreachable or member.maintenance is not None)
+    is_unreachable = (
+        member.verdict in (MemberVerdict.SAID_LOST, MemberVerdict.UNKNOWN) and talos_report(member.report) is None
+    )
+    return member.id is not None and (is_unreachable or maintenance_machine(member.report) is not None)
 
 
 def _is_named_after(new: MemberAssessment, member: MemberAssessment) -> bool:
@@ -200,7 +190,7 @@ def _is_on_same_node(new: MemberAssessment, member: MemberAssessment) -> bool:
 
 
 def _has_same_hostname(new: MemberAssessment, member: MemberAssessment) -> bool:
-    return new.talos is not None and new.configured_name == member.name
+    return talos_report(new.report) is not None and new.configured_name == member.name
 
 
 def _fits_config_of(new: MemberAssessment, member: MemberAssessment) -> bool:
@@ -336,7 +326,9 @@ def _conflicts(assessment: Assessment, setup: MachineSetup, setups: Sequence[Mac
     users = [
         (member.node or member.name, member.configured_name, _hosts(member))
         for member in assessment.members
-        if member.maintenance is None and not _is_lost(member) and member.verdict is not MemberVerdict.SAID_LOST
+        if maintenance_machine(member.report) is None
+        and not _is_lost(member)
+        and member.verdict is not MemberVerdict.SAID_LOST
     ]
     users += [
         (other.node, other.config.settings.hostname, {other.machine.host, *other.config.settings.addresses})
@@ -359,10 +351,20 @@ def _version_misfits(assessment: Assessment, setup: MachineSetup) -> Iterator[st
     for misfit in find_version_misfits(
         settings,
         setup.machine.release_with(settings),
-        talos_version=assessment.talos_version,
+        talos_version=_talos_version(assessment),
         etcd_version=assessment.etcd_version or "",
     ):
         yield f"{misfit} (check the version of {source})"
+
+
+def _talos_version(assessment: Assessment) -> str:
+    """Return the oldest Talos version on the nodes that have data, or else the version in the newest snapshot."""
+    reports = (talos_report(member.report) for member in assessment.members if member.has_data)
+    releases = [talos.release for talos in reports if talos is not None and talos.release.numbers]
+    if releases:
+        return min(releases, key=lambda release: release.numbers or ()).tag
+    stored = assessment.stored_control_plane
+    return stored.talos_version if stored is not None else ""
 
 
 def describe_setup(assessment: Assessment, node: str) -> str:
@@ -382,7 +384,10 @@ def describe_setup(assessment: Assessment, node: str) -> str:
 def add_comparison(plan: StepList, nodes: Sequence[str]) -> None:
     """Add the step that compares the configurations of the nodes that will be members."""
     members = plan.assessment.members
-    addresses: dict[str, Sequence[str]] = {m.node: m.talos.advertised_addresses for m in members if m.talos is not None}
+    addresses: dict[str, Sequence[str]] = {}
+    for member in members:
+        if (talos := talos_report(member.report)) is not None:
+            addresses[member.node] = talos.advertised_addresses
     endpoints = {}
     for setup in plan_setups(plan.assessment):
         if setup.config is not None:
@@ -402,8 +407,9 @@ def count_endpoint_references(assessment: Assessment) -> Counter[str]:
     own: dict[str, set[str]] = {}
     endpoints: dict[str, Collection[str]] = {}
     for member in assessment.members:
-        if member.talos is not None and (sources := member.talos.peer_sources.value) is not None:
-            own[member.node] = {member.node.strip("[]"), *member.talos.advertised_addresses, *sources.own}
+        talos = talos_report(member.report)
+        if talos is not None and (sources := talos.peer_sources.value) is not None:
+            own[member.node] = {member.node.strip("[]"), *talos.advertised_addresses, *sources.own}
             endpoints[member.node] = sources.endpoint
     for setup in plan_setups(assessment):
         if setup.config is not None:

@@ -1,4 +1,14 @@
-"""TODO."""
+"""Query the members, the nodes and the store, and assess the cluster without changing anything.
+
+- If a query fails or times out, the failure is recorded in the assessment instead of being raised.
+- If a leader election is in progress, the assessment waits for it to finish, to avoid recommending the wrong method.
+- If the store or an unreachable member appears to have newer data than the running cluster, the members are queried
+  again, because a concurrent write could explain the difference.
+- The members' files are read a second time, to compare their data (`member_data.py`). If a recovery could rely on one of
+  several members whose hashes are not known to agree, their complete databases are compared (`compare_members.py`).
+- Computing a database hash blocks a member. Hashes are therefore requested only if the database is small, the cluster
+  has no quorum, or there are signs that the members have diverged.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +24,6 @@ from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.members.observation import NOT_PROBED, Observation, ProbeResult
 from etcd_dr.domain.members.quorum import may_be_electing
-from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
@@ -38,7 +47,6 @@ from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.talos.machine_config import StoredConfig
-from etcd_dr.domain.talos.new_machines import plan_moves, with_moves
 from etcd_dr.errors import EtcdDrError, Failure, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock, Context, Pause
@@ -55,7 +63,6 @@ from etcd_dr.workflows.pinning import connect_to_member
 from etcd_dr.workflows.recovery.member_data import read_member_data
 from etcd_dr.workflows.recovery.past_recoveries import JournalSource, read_past_recoveries
 from etcd_dr.workflows.snapshots.catalog import read_catalog
-from etcd_dr.workflows.talos.config_files import with_stored_configs
 
 ValueT = TypeVar("ValueT")
 CompareMembers = Callable[[AssessmentInput, Sequence[MemberAssessment]], DataComparison]
@@ -71,6 +78,52 @@ _STORE_TIMEOUT_SECONDS = 180.0
 
 The timeout is long because every manifest must be read to find the highest revision.
 """
+
+
+class EvidenceReader:
+    """Reads the evidence that depends on the platform. An assessment calls the methods in the order listed here.
+
+    The defaults assume direct access to etcd, and nodes that can read parts of their files.
+    """
+
+    def complete_inspections(
+        self, inspections: tuple[NodeInspection, ...], catalog: Catalog | None
+    ) -> tuple[NodeInspection, ...]:
+        """Add the facts about the nodes that only the store or the user can provide."""
+        return inspections
+
+    def select_endpoints(self, observation: Observation, inspections: Sequence[NodeInspection]) -> Observation:
+        """Remove the endpoints that cannot be members according to the inspections."""
+        return observation
+
+    def read_api_servers(self, ports: AssessPorts, view: ClusterView) -> tuple[str, ...]:
+        """Return the addresses of the API servers that are registered in the live data."""
+        if ports.connector is None or view.members_from is None:
+            return ()
+        return read_api_server_addresses(ports.connector, [view.members_from])
+
+    def assign_addresses(self, inputs: AssessmentInput, moves: Mapping[str, str]) -> AssessmentInput:
+        """Return the inputs as if each new machine already had the address that the recovery gives it.
+
+        `moves` contains the address changes of an existing plan.
+        """
+        return inputs
+
+    def assess_with_member_data(
+        self, ports: AssessPorts, inputs: AssessmentInput
+    ) -> tuple[AssessmentInput, Assessment]:
+        """Assess the cluster repeatedly, because each result determines which member data is needed."""
+        control_plane = ports.control_plane
+        assessment = assess(inputs)
+        inspections = read_member_data(control_plane, inputs, assessment) if control_plane is not None else ()
+        if inspections != inputs.inspections:
+            inputs = replace(inputs, inspections=inspections)
+            assessment = assess(inputs)
+        if assessment.uncompared_members and ports.compare_members is not None:
+            members = [assessment.member(name) for name in assessment.uncompared_members]
+            inputs = replace(inputs, comparison=ports.compare_members(inputs, members))
+            assessment = assess(inputs)
+        return inputs, assessment
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +148,7 @@ class AssessPorts:
     read_talos_configs: Callable[[Catalog | None], Sequence[StoredConfig]] = lambda _: ()
     read_talos_data: Callable[[AssessmentInput, Assessment], AssessmentInput] | None = None
     compare_members: CompareMembers | None = None
+    evidence_reader: EvidenceReader = field(default_factory=EvidenceReader)
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,6 +185,11 @@ def assess_cluster(
     clock = ports.context.clock
     control_plane = ports.control_plane
     archive = ports.archive
+    reader = ports.evidence_reader
+    if type(reader) is EvidenceReader and control_plane is not None and control_plane.platform == "talos":
+        from etcd_dr.workflows.talos.assess import TalosEvidenceReader  # noqa: PLC0415
+
+        reader = TalosEvidenceReader(ports.given_names, ports.read_talos_configs, ports.read_talos_data)
     started_at = clock.monotonic()
 
     def query_store(query: Callable[[Archive], ValueT]) -> Callable[[], ProbeResult[ValueT]]:
@@ -186,10 +245,7 @@ def assess_cluster(
     if catalog.value is not None and archive is not None:
         trusted = apply_trust(catalog.value).seen_from(observed_members(inspected_nodes, observation))
         catalog = replace(catalog, value=with_recorded_damage(trusted, past_recoveries, store_urls=archive.root_urls))
-    inspected_nodes = with_stored_configs(
-        [replace(node, given_name=ports.given_names.get(node.node, "")) for node in inspected_nodes],
-        partial(ports.read_talos_configs, catalog.value),
-    )
+    inspected_nodes = reader.complete_inspections(inspected_nodes, catalog.value)
 
     known_ids = marker.value or ()
     stored = catalog.value.snapshots if catalog.value else ()
@@ -199,7 +255,7 @@ def assess_cluster(
     )
     if must_observe_again:
         observation = _observe(ports, absent, peers)
-    observation = _without_hosts(observation, {node.maintenance.host for node in inspected_nodes if node.maintenance})
+    observation = reader.select_endpoints(observation, inspected_nodes)
 
     gathered = AssessmentInput(
         cluster=cluster,
@@ -218,11 +274,10 @@ def assess_cluster(
         is_observed_last=must_observe_again,
         member_faults=find_member_faults(past_recoveries),
         foreign_catalogs=foreign_catalogs,
-        live_api_servers=_read_api_servers(ports, view),
+        live_api_servers=reader.read_api_servers(ports, view),
     )
-    if get_platform(gathered.platform).has_machine_api:
-        gathered = _with_static_addresses(gathered, moves or plan_moves(assess(gathered)))
-    gathered, assessment = _assess_with_member_data(ports, gathered)
+    gathered = reader.assign_addresses(gathered, moves or {})
+    gathered, assessment = reader.assess_with_member_data(ports, gathered)
     return AssessmentResult(assessment, gathered, past_recoveries)
 
 
@@ -234,44 +289,6 @@ def _find_unlisted_peers(
         return []
     probed = ports.observer.observe(probe_peers=False, known_failures=absent.ports, extra_endpoints=urls).endpoints
     return [endpoint.endpoint for endpoint in probed if endpoint.endpoint in urls and lists_any_node(endpoint, nodes)]
-
-
-def _read_api_servers(ports: AssessPorts, view: ClusterView) -> tuple[str, ...]:
-    is_talos = ports.control_plane is not None and get_platform(ports.control_plane.platform).has_machine_api
-    if is_talos or ports.connector is None or view.members_from is None:
-        return ()
-    return read_api_server_addresses(ports.connector, [view.members_from])
-
-
-def _without_hosts(observation: Observation, hosts: Collection[str]) -> Observation:
-    """Remove the endpoints of new Talos machines, whose errors would suggest members that reject etcd-dr."""
-    endpoints = tuple(
-        endpoint for endpoint in observation.endpoints if url_host_port(endpoint.endpoint)[0] not in hosts
-    )
-    return replace(observation, endpoints=endpoints)
-
-
-def _with_static_addresses(inputs: AssessmentInput, moves: Mapping[str, str]) -> AssessmentInput:
-    observation = _without_hosts(inputs.observation, {node.strip("[]") for node in moves})
-    return replace(inputs, inspections=with_moves(inputs.inspections, moves), observation=observation)
-
-
-def _assess_with_member_data(ports: AssessPorts, gathered: AssessmentInput) -> tuple[AssessmentInput, Assessment]:
-    """Assess the cluster repeatedly, because each result determines which parts of the members' data are needed."""
-    control_plane = ports.control_plane
-    assessment = assess(gathered)
-    if ports.read_talos_data is not None:
-        gathered = ports.read_talos_data(gathered, assessment)
-        return gathered, assess(gathered)
-    inspections = read_member_data(control_plane, gathered, assessment) if control_plane is not None else ()
-    if inspections != gathered.inspections:
-        gathered = replace(gathered, inspections=inspections)
-        assessment = assess(gathered)
-    if assessment.uncompared_members and ports.compare_members is not None:
-        members = [assessment.member(name) for name in assessment.uncompared_members]
-        gathered = replace(gathered, comparison=ports.compare_members(gathered, members))
-        assessment = assess(gathered)
-    return gathered, assessment
 
 
 def _read_foreign_catalog(store: Archive) -> Catalog:

@@ -1,14 +1,4 @@
-"""Assess a cluster, propose recovery methods and create a plan, without changing anything.
-
-- If a query fails or times out, the failure is recorded in the assessment instead of being raised.
-- If a leader election is in progress, the assessment waits for it to finish, to avoid recommending the wrong method.
-- If the store or an unreachable member appears to have newer data than the running cluster, the members are queried
-  again, because a concurrent write could explain the difference.
-- The members' files are read a second time, to compare their data (`member_data.py`). If a recovery could rely on one of
-  several members whose hashes are not known to agree, their complete databases are compared (`compare_members.py`).
-- Computing a database hash blocks a member. Hashes are therefore requested only if the database is small, the cluster
-  has no quorum, or there are signs that the members have diverged.
-"""
+"""Propose recovery methods for an assessed cluster and create a plan, without changing anything."""
 
 from __future__ import annotations
 

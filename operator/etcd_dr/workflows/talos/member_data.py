@@ -29,6 +29,7 @@ from etcd_dr.domain.recovery.assessment import (
 )
 from etcd_dr.domain.recovery.assessor import assess
 from etcd_dr.domain.recovery.record_samples import RecordSample
+from etcd_dr.domain.talos.reports import talos_report
 from etcd_dr.domain.talos.secrets import TALOS_CA, ca_id_of, fingerprint_machine_config
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.errors import EtcdError, FileUnreadable, LocalStorageFull, NodeFault, SnapshotDamaged
@@ -66,7 +67,7 @@ def read_talos_data(
     inputs: AssessmentInput, assessment: Assessment, *, dependencies: TalosDataDependencies, cache: CopyCache
 ) -> AssessmentInput:
     """Return the inputs with the revisions, record samples and WAL positions of the members, and their comparison."""
-    inputs = replace(inputs, talos_ca_id=_read_ca_id(inputs, assessment, dependencies))
+    inputs = replace(inputs, ca_cluster_id=_read_ca_id(inputs, assessment, dependencies))
     members = _members_to_copy(inputs, assessment)
     states = [(m.node, m.applied_index if m.is_live else m.written_at) for m in members]
     key = (len(inputs.snapshots), assessment.quorum, *inputs.member_faults, *states)
@@ -82,7 +83,7 @@ def _read_ca_id(inputs: AssessmentInput, assessment: Assessment, dependencies: D
     for endpoint in inputs.observation.endpoints:
         if endpoint.latest_status is not None:
             return endpoint.latest_status.cluster_id
-    for node in (member.node for member in assessment.members if member.talos is not None):
+    for node in (member.node for member in assessment.members if talos_report(member.report) is not None):
         with suppress(EtcdError, NodeFault):
             config = read_node_config(dependencies.fleet, node, deadline=dependencies.limits.call_deadline)
             keys = fingerprint_machine_config(node, config).authority_keys(TALOS_CA)
@@ -113,7 +114,9 @@ def _compare_members(inputs: AssessmentInput, dependencies: TalosDataDependencie
 
 def _members_to_copy(inputs: AssessmentInput, assessment: Assessment) -> list[MemberAssessment]:
     """Return the members in the order of copying. One represents those that serve, and is last to be the newest."""
-    members = [member for member in assessment.members if member.talos is not None and member.database_bytes]
+    members = [
+        member for member in assessment.members if talos_report(member.report) is not None and member.database_bytes
+    ]
     serving = [member for member in members if member.verdict is MemberVerdict.HEALTHY]
     if not assessment.has_quorum:
         return members
