@@ -86,6 +86,13 @@ class PodAssessmentRules(AssessmentRules):
         )
         return (advice,)
 
+    def format_command(self, assessment: Assessment, command: str, member: MemberAssessment) -> str:
+        report = find_statefulset(assessment)
+        if report is None:
+            return command
+        serving = (other.node for other in assessment.members if other.verdict is MemberVerdict.HEALTHY and other.node)
+        return report.fill_placeholders(command, pod=member.node or "POD", serving=next(serving, "POD"))
+
 
 def _can_be_scheduled(member: MemberAssessment) -> bool:
     report = statefulset_report(member.report)

@@ -10,7 +10,13 @@ from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.platforms import load_implementation
-from etcd_dr.domain.recovery.assessment import AssessmentInput, KubernetesLayout, MemberAssessment, UserDeclaration
+from etcd_dr.domain.recovery.assessment import (
+    Assessment,
+    AssessmentInput,
+    KubernetesLayout,
+    MemberAssessment,
+    UserDeclaration,
+)
 from etcd_dr.domain.recovery.kubernetes_layout import find_kubernetes_layout
 from etcd_dr.hints import ShellCommand, hint
 
@@ -68,9 +74,17 @@ class AssessmentRules:
         """Return the steps that keep the platform from causing further data loss before the recovery."""
         return ()
 
+    def format_command(self, assessment: Assessment, command: str, member: MemberAssessment) -> str:
+        """Fill in the placeholders of a command from the platform's advice that concerns `member`."""
+        return command
+
 
 def assessment_rules(platform: str) -> AssessmentRules:
     return load_implementation(platform, "assessment", AssessmentRules)
+
+
+def format_command(assessment: Assessment, command: str, member: MemberAssessment) -> str:
+    return assessment_rules(assessment.platform).format_command(assessment, command, member)
 
 
 def choose_survivor_hint(holder: str) -> str:
