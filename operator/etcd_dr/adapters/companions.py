@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import base64
 import os
-import posixpath
 import re
 import stat
 from collections.abc import Callable, Iterator, Sequence
@@ -15,11 +14,9 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from etcd_dr.concurrency import run_all
-from etcd_dr.domain.kubeadm.reprovision_files import KUBEADM_MANIFESTS, find_needed_paths
-from etcd_dr.domain.nodes.kubernetes_paths import MANIFESTS_DIRECTORY
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, CompanionLimits, companion_name, permission_bits
 from etcd_dr.domain.snapshots.manifest import MissingCompanion
 from etcd_dr.domain.text import format_count
@@ -176,35 +173,23 @@ class FileCollection:
         return GatheredFiles(tuple(self.files.values()), tuple(missing))
 
 
-def _add_rebuild_files(collection: FileCollection, *, list_files: ListFiles, read: ReadFile) -> None:
-    """Add the static pod manifests, the cluster's identity, the node's settings, and every file that they lead to.
+class FileSearch(Protocol):
+    """Finds the files whose paths depend on a node's settings."""
 
-    A file that does not exist is not recorded as missing here. The check of the files against the snapshot reports it.
-    """
-    for path in list_files([MANIFESTS_DIRECTORY]):
-        if posixpath.dirname(path) == MANIFESTS_DIRECTORY and not posixpath.basename(path).startswith("."):
-            collection.add(path, read)
-    if collection.files.keys().isdisjoint(KUBEADM_MANIFESTS):  # Another tool manages this node's static pods.
-        return
-    visited: set[str] = set()
-    while True:
-        needed = find_needed_paths({path: file.body for path, file in collection.files.items()})
-        pending = [path for path in (*needed.identity, *needed.referenced, *needed.optional) if path not in visited]
-        if not pending:
-            return
-        visited.update(pending)
-        # The identity comes first, so that a large directory cannot use up the limits.
-        for path in sorted(list_files(pending), key=lambda path: (path not in needed.identity, path)):
-            if path in needed.identity or needed.is_referenced(path) or needed.is_optional(path):
-                collection.add(path, read)
+    @property
+    def directory(self) -> str:
+        """The directory in which the search starts. A failure is reported for this path."""
+
+    def open_shell(self, node: str) -> Shell: ...
+
+    def add_files(self, collection: FileCollection, *, list_files: ListFiles, read: ReadFile) -> None: ...
 
 
 class NodeCompanionSource:
     """A `CompanionSource` that reads files from the control-plane nodes in parallel.
 
     The limits on the total size and number of files are divided equally among the nodes. If a file listed in `optional`
-    does not exist, it is not reported as missing. If `open_shell` is set, the files that a node's static pods need are
-    collected too. It returns a shell on the node with the given name.
+    does not exist, it is not reported as missing. If `search` is set, the files that it finds are collected too.
     """
 
     def __init__(
@@ -213,12 +198,12 @@ class NodeCompanionSource:
         *,
         paths: Sequence[str],
         optional: Sequence[str] = (),
-        open_shell: Callable[[str], Shell] | None = None,
+        search: FileSearch | None = None,
     ) -> None:
         self._open_plane = open_plane
         self._paths = tuple(dict.fromkeys([*paths, *optional]))
         self._required_paths = tuple(dict.fromkeys(paths))
-        self._open_shell = open_shell
+        self._search = search
 
     def gather(self, *, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
         with closing(self._open_plane()) as plane:
@@ -241,25 +226,26 @@ class NodeCompanionSource:
             body = small_files.get(path)
             if body is None or len(body) > limit_bytes:
                 body = node.read_file(path, limit_bytes=limit_bytes, deadline=_FILE_TIMEOUT_SECONDS)
-            kubeadm_mode = 0o644 if path.endswith((".crt", ".pub")) else 0o600
-            return None if body is None else (modes.get(path, kubeadm_mode), body)
+            default_mode = 0o644 if path.endswith((".crt", ".pub")) else 0o600
+            return None if body is None else (modes.get(path, default_mode), body)
 
         def list_files(shell: Shell, paths: Sequence[str]) -> list[str]:
             listed = _list_node_files(shell, paths)
             modes.update(listed)
             return list(listed)
 
-        path = next(iter(self._paths), MANIFESTS_DIRECTORY)
+        search = self._search
+        path = next(iter(self._paths), search.directory if search else "/")
         try:
             with ExitStack() as stack:
-                shell = stack.enter_context(closing(self._open_shell(node.name))) if self._open_shell else None
+                shell = stack.enter_context(closing(search.open_shell(node.name))) if search else None
                 if shell is not None:
                     small_files.update(_read_small_files(shell, self._paths))
                 for path in self._paths:
                     collection.add(path, read, is_required=path in self._required_paths)
-                if shell is not None:
-                    path = MANIFESTS_DIRECTORY
-                    _add_rebuild_files(collection, list_files=partial(list_files, shell), read=read)
+                if search is not None and shell is not None:
+                    path = search.directory
+                    search.add_files(collection, list_files=partial(list_files, shell), read=read)
         except (NodeError, ConfigError) as error:
             unread = [required for required in self._required_paths if required not in collection.files]
             collection.missing |= dict.fromkeys(unread or [path], error.message)

@@ -7,11 +7,13 @@ modules are imported on first use, because they depend on the shared code that c
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import cache
 from importlib import import_module
 from importlib.util import find_spec
 from typing import TypeVar
+
+from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
 
 _InterfaceT = TypeVar("_InterfaceT")
 
@@ -24,6 +26,18 @@ PLATFORM_PACKAGES: Mapping[str, str] = {
     "systemd": "systemd",
     "talos": "talos",
 }
+NODE_FILES_PLATFORM = "static-pod"
+"""The platform whose rules apply to the files from a node's file system. Manifests do not record how etcd runs."""
+
+
+def platform_of_source(source: str) -> str:
+    """Return the platform whose control-plane files a snapshot needs, given the API through which it was taken."""
+    return "talos" if source == "talos" else NODE_FILES_PLATFORM
+
+
+def platform_of_files(paths: Collection[str]) -> str:
+    """Return the platform that one node's control-plane files belong to."""
+    return "talos" if MACHINE_CONFIG_PATH in paths else NODE_FILES_PLATFORM
 
 
 def load_implementation(

@@ -2,90 +2,37 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Sequence
-from contextlib import closing
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from etcd_dr.config.target import Target
-from etcd_dr.errors import (
-    ConfigError,
-    EtcdError,
-    NodeError,
-)
+from etcd_dr.domain.platforms import NODE_FILES_PLATFORM
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring.members import open_control_plane
-from etcd_dr.wiring.talos.members import talos_nodes
+from etcd_dr.wiring.backups import BackupWiring, backup_wiring
+from etcd_dr.wiring.platforms import load_wiring
 
 if TYPE_CHECKING:
-    from etcd_dr.domain.snapshots.companions import CompanionFile
-    from etcd_dr.ports.control_plane import Node
+    from etcd_dr.workflows.companions import CompanionRequest
+    from etcd_dr.workflows.nodes.compare import EnvironmentComparison
 
 
-def current_machine_configs(target: Target, context: Context) -> Sequence[CompanionFile]:
-    """Return the configurations of the Talos nodes that respond, or none without the os:admin role."""
-    if target.talos is None:
-        return ()
-    from etcd_dr.workflows.talos.machine_configs import read_control_plane_configs
-
-    fleet = talos_nodes(target.talos, context)
-    try:
-        fleet.raise_if_not_admin()
-        return read_control_plane_configs(fleet, deadline=target.talos.request_timeout.total_seconds())
-    except (ConfigError, EtcdError):
-        return ()  # The check of node access reports the error.
-
-
-def with_machine_configs(target: Target, context: Context) -> Target:
-    """Return the target with a default applied to `talos.machine_configs` if it is unset.
-
-    CLI commands back up Talos machine configurations by default if encryption is enabled and the user has the Talos
-    admin role.
-    """
-    from etcd_dr.adapters.talos.talosconfig import parse_client_identity
-    from etcd_dr.domain.talos.node_state import TalosRole
-
-    section = target.talos
-    if section is None or section.machine_configs is not None or not target.encryption.enabled:
-        return target
-    is_admin = TalosRole.ADMIN in parse_client_identity(talos_nodes(section, context).context()).roles
-    return replace(target, talos=section.model_copy(update={"machine_configs": is_admin}))
-
-
-def with_kubeadm_files(target: Target, context: Context) -> Target:
-    """Return the target with a default applied to `control_plane_files.kubeadm` if it is unset.
-
-    If a command detected etcd on a kubeadm node, it has access to that node, and an encrypted snapshot includes the
-    node's files. Otherwise, a manual snapshot would become the newest one without being sufficient for a rebuild.
-    """
-    was_detected = target.local_setup is not None or bool(target.ssh_nodes)
-    is_unset = "kubeadm" not in target.control_plane_files.model_fields_set
-    if was_detected and is_unset and target.encryption.enabled and _has_kubeadm_node(target, context):
-        return replace(target, control_plane_files=target.control_plane_files.model_copy(update={"kubeadm": True}))
+def with_default_files(target: Target, context: Context) -> Target:
+    """Return the target with the files that each of its platforms includes in a manual snapshot by default."""
+    for platform in dict.fromkeys((target.control_platform, target.access_platform)):
+        target = load_wiring(platform, "backups", BackupWiring).with_default_files(target, context)
     return target
 
 
-def _has_kubeadm_node(target: Target, context: Context) -> bool:
-    """Return whether etcd is a static pod in kubeadm's directory, or a service next to kubeadm's API server."""
-    from etcd_dr.domain.kubeadm.reprovision_files import API_SERVER_MANIFEST
-    from etcd_dr.domain.nodes.kubernetes_paths import MANIFESTS_DIRECTORY
+def make_files_request(target: Target, context: Context) -> CompanionRequest | None:
+    """Return the files to collect with each snapshot, or None if there are none."""
+    from etcd_dr.workflows.companions import CompanionRequest
 
-    def has_api_server(node: Node) -> bool:
-        try:
-            return node.read_file(API_SERVER_MANIFEST, limit_bytes=1 << 20, deadline=_MANIFEST_SECONDS) is not None
-        except NodeError:
-            return False
-
-    section = target.control_plane
-    if section is None or section.platform not in ("static-pod", "systemd"):
-        return False
-    if section.platform == "static-pod":
-        return str(section.static_pod.manifests_dir) == MANIFESTS_DIRECTORY
-    if target.local_setup is not None:
-        return os.access(API_SERVER_MANIFEST, os.R_OK)
-    with closing(open_control_plane(target, context)) as plane:
-        return any(map(has_api_server, plane.nodes))
+    section = target.control_plane_files
+    sources = []
+    if section.is_enabled:  # The section applies even if no platform is configured, as in the operator's pod.
+        sources += load_wiring(NODE_FILES_PLATFORM, "backups", BackupWiring).disk_file_sources(target, context)
+    sources += backup_wiring(target).api_file_sources(target, context)
+    return CompanionRequest(sources, section) if sources else None
 
 
-_MANIFEST_SECONDS = 30.0
+def current_machine_configs(target: Target, context: Context) -> EnvironmentComparison | None:
+    return backup_wiring(target).api_files_comparison(target, context)

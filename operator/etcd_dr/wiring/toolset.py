@@ -10,36 +10,35 @@ import tempfile
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from copy import copy
-from functools import cached_property, partial
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
 from etcd_dr.adapters.context import CancellablePause, configure_allocator
-from etcd_dr.config.connections import ControlPlaneSection, EtcdSection
+from etcd_dr.config.connections import EtcdSection
 from etcd_dr.config.model import CompressionSection, EncryptionSection, ToolsSection
 from etcd_dr.config.target import Target
-from etcd_dr.domain.kubeadm.file_rules import KUBEADM_FILES
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
-from etcd_dr.errors import ConfigError, FileUnreadable
+from etcd_dr.errors import FileUnreadable
 from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.etcd import EtcdAdmin, EtcdConnector, EtcdLogin, EtcdMember
-from etcd_dr.ports.files import CompanionSource, FileSink, ScratchDirectories, ScratchSpace
+from etcd_dr.ports.files import FileSink, ScratchDirectories, ScratchSpace
 from etcd_dr.ports.object_store import ObjectStore
+from etcd_dr.wiring.backups import backup_wiring
 from etcd_dr.wiring.members import (
     connect_etcd,
     connect_members,
     make_scratch,
     member_timeout_seconds,
-    open_control_plane,
 )
+from etcd_dr.wiring.snapshot_files import make_files_request
 from etcd_dr.wiring.talos.members import talos_nodes
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.dependencies import ensure_configured
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.codec.envelope import EnvelopeDecoder, EnvelopeEncoder
-    from etcd_dr.adapters.nodes.shell import Shell
     from etcd_dr.domain.snapshots.keys import AvailableKeys
     from etcd_dr.ports.encryption_at_rest import ConfiguredKeys
     from etcd_dr.ports.keys import KeyClient
@@ -120,20 +119,14 @@ class ConfiguredToolset:
     def etcd(self) -> EtcdConnector | None:
         """The etcd API connector, or None if the etcd API is not configured.
 
-        Unlike the Talos connector, it can request a member's database hash at any revision.
+        Unlike a platform's API, it can request a member's database hash at any revision.
         """
         return connect_etcd(self._target.etcd, self.context) if self._target.etcd is not None else None
 
     def open_key_client(self) -> AbstractContextManager[KeyClient]:
         """Return a client that connects on first use. Raises ConfigError if the etcd API is not configured."""
         target = self._target
-        if target.etcd is None and target.talos is not None:
-            raise ConfigError(
-                "the Talos API cannot read or write etcd keys, and no etcd endpoints are configured",
-                next_step="Specify etcd's client port and a client certificate signed by the etcd CA with --endpoints "
-                "https://NODE:2379 --cacert FILE --cert FILE --key FILE, or add an etcd section to the configuration.",
-            )
-        section = target.require_etcd()
+        section = backup_wiring(target).require_etcd_api(target)
         timeout_seconds = member_timeout_seconds(target, section, "request_timeout")
         return connect_etcd(section, self.context).open_key_client(self.context, timeout_seconds=timeout_seconds)
 
@@ -180,7 +173,7 @@ class ConfiguredToolset:
 
     @cached_property
     def companions(self) -> CompanionRequest | None:
-        return _companion_request(self._target, self.context)
+        return make_files_request(self._target, self.context)
 
     @cached_property
     def key_files(self) -> KeyFiles | None:
@@ -235,49 +228,6 @@ def make_decoder(encryption: EncryptionSection, *, tools: ToolsSection) -> Envel
     return EnvelopeDecoder(read_identity_files(encryption.identity_files), tools=tools.directories)
 
 
-def _companion_request(target: Target, context: Context) -> CompanionRequest | None:
-    section = target.control_plane_files
-    keeps_machine_configs = target.talos is not None and target.talos.machine_configs
-    if not section.is_enabled and not keeps_machine_configs:
-        return None
-    from etcd_dr.adapters.companions import LocalCompanionSource, NodeCompanionSource
-    from etcd_dr.adapters.kubeadm.file_collection import LocalKubeadmSource
-    from etcd_dr.workflows.companions import CompanionRequest
-
-    sources: list[CompanionSource] = [LocalCompanionSource(section.files)] if section.files else []
-    is_on_node = target.control_plane is None or target.local_setup is not None
-    if section.kubeadm and is_on_node:
-        sources.insert(0, LocalKubeadmSource())  # first, so that other files cannot use up the limits
-    from_nodes = section.kubeadm and not is_on_node
-    if section.node_files or from_nodes:
-        if target.control_plane is None:
-            raise ConfigError(
-                "cannot collect control-plane files from the nodes because no nodes are configured",
-                subject="control_plane_files",
-                next_step="Describe the nodes in the control_plane section, or remove control_plane_files.node_files.",
-            )
-        has_shell = from_nodes and target.control_plane.platform in ("static-pod", "systemd")
-        sources.append(
-            NodeCompanionSource(
-                partial(open_control_plane, target, context),
-                paths=section.node_files,
-                optional=KUBEADM_FILES if from_nodes else (),
-                open_shell=partial(_open_node_shell, target.control_plane, context) if has_shell else None,
-            )
-        )
-    if keeps_machine_configs:
-        from etcd_dr.adapters.talos.machine_configs import MachineConfigs
-
-        sources.append(MachineConfigs(talos_nodes(target.require_talos(), context)))
-    return CompanionRequest(sources, section)
-
-
-def _open_node_shell(section: ControlPlaneSection, context: Context, name: str) -> Shell:
-    from etcd_dr.adapters.nodes.this_host import open_shell
-
-    return open_shell(next(node for node in section.nodes if node.name == name), section.ssh, context.cancellation)
-
-
 def _key_files(target: Target) -> KeyFiles:
     from etcd_dr.workflows.snapshots.key_files import KeyFiles
 
@@ -297,10 +247,8 @@ def _key_files(target: Target) -> KeyFiles:
 def snapshot_limits(target: Target) -> SnapshotLimits:
     section = target.snapshot
     total_timeout = target.snapshot.total_timeout
-    talos = target.talos
-    connection = talos or target.etcd
     limits = SnapshotLimits(
-        call_deadline=member_timeout_seconds(target, connection, "request_timeout") if connection else 5.0,
+        call_deadline=member_timeout_seconds(target, target.etcd, "request_timeout") if target.etcd else 5.0,
         stall_deadline=section.stall_timeout.total_seconds(),
         total_deadline=total_timeout.total_seconds() if total_timeout is not None else None,
         attempts=section.attempts,
@@ -308,11 +256,7 @@ def snapshot_limits(target: Target) -> SnapshotLimits:
         hash_max_bytes=section.hash_max_bytes,
         names_in_clear=section.plaintext_names,
     )
-    return (
-        limits
-        if talos is None or target.etcd is not None
-        else limits.with_copy_hashing(is_enabled=talos.compare_copies)
-    )
+    return backup_wiring(target).adjust_limits(target, limits)
 
 
 def etcd_programs(target: Target, environ: Mapping[str, str] = os.environ) -> EtcdPrograms:

@@ -89,7 +89,7 @@ def choose_cluster(
         return names[0]
     if connect_members is None:
         raise _ambiguous_cluster_error(store, prefix, names)
-    deadline = (target.talos or target.require_etcd()).request_timeout.total_seconds()
+    deadline = target.request_timeout.total_seconds()
     cluster_id = _query_cluster_id(connect_members(), deadline=deadline)
     if cluster_id is None:
         raise _ambiguous_cluster_error(

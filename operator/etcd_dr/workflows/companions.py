@@ -20,11 +20,10 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.config.cluster import ControlPlaneFilesSection
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.kubeadm.etcd_service import UNIT_FILE
-from etcd_dr.domain.kubeadm.kubelet_settings import KUBELET_FILES
-from etcd_dr.domain.kubeadm.reprovision_files import select_rebuild_files
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.keys import fingerprint_node_files
+from etcd_dr.domain.platforms import NODE_FILES_PLATFORM
+from etcd_dr.domain.snapshots.backup_rules import get_backup_rules
 from etcd_dr.domain.snapshots.companions import (
     CompanionFile,
     CompanionLimits,
@@ -231,7 +230,7 @@ def find_missing_companions(
 
 
 def _is_service_override(path: str) -> bool:
-    return path in KUBELET_FILES or _is_below(path, f"{UNIT_FILE}.d")
+    return get_backup_rules(NODE_FILES_PLATFORM).is_service_override(path)
 
 
 def file_exists(node: Node, path: str, *, limit_bytes: int, deadline: float) -> bool:
@@ -311,8 +310,10 @@ def _choose_for_node(
 
 
 def _raise_if_only_identity_is_stored(node: Node, files: Sequence[CompanionFile], *, deadline: float) -> None:
-    """Raise UsageError if replacing a kubeadm node's CA would leave it with certificates that the CA did not issue."""
-    certificate = f"{select_rebuild_files(files).certificates_directory}/apiserver.crt"
+    """Raise UsageError if replacing a node's CA would leave it with certificates that the CA did not issue."""
+    certificate = get_backup_rules(NODE_FILES_PLATFORM).api_server_certificate(files)
+    if certificate is None:
+        return
     is_stored = find_companion(files, node=node.name, path=certificate) is not None
     if not is_stored and file_exists(node, certificate, limit_bytes=1 << 20, deadline=deadline):
         raise UsageError(

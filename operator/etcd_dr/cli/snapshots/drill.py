@@ -38,8 +38,8 @@ from etcd_dr.domain.text import format_count, format_duration, format_timestamp
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import Busy, ProofFailed
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.wiring.backups import backup_wiring
 from etcd_dr.wiring.recovery import find_differences
-from etcd_dr.wiring.snapshot_files import current_machine_configs
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.readiness.settings import remote_stores
@@ -109,7 +109,7 @@ def run_drill(
             restore_point=drill_point,
             record=should_record,
             has_other_stores=bool(target.unselected_stores),
-            node_files=current_machine_configs(target, access.context),
+            node_files=backup_wiring(target).read_api_files(target, access.context),
         )
         differences = find_differences(outcome.snapshot, target, access.archive)
     record = outcome.record

@@ -33,7 +33,6 @@ from etcd_dr.cli.process import cancel_on_signals, whoami
 from etcd_dr.cli.snapshots.formatting import format_snapshot_size, verification_cell, verification_table
 from etcd_dr.cli.snapshots.parameters import label_option, no_copy_option, overwrite_option, reject_special_file
 from etcd_dr.cli.stop_hints import LIST_SNAPSHOTS_HINT
-from etcd_dr.config.cluster import ControlPlaneFilesSection
 from etcd_dr.config.model import CompressionSection, EncryptionSection
 from etcd_dr.config.stores.argument import parse_store_url
 from etcd_dr.documents.records import VerificationDocument
@@ -45,7 +44,6 @@ from etcd_dr.documents.snapshot_commands import (
     SnapshotSaveDocument,
 )
 from etcd_dr.documents.snapshots import SnapshotDocument
-from etcd_dr.domain.snapshots.manifest import SourceFacts
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_duration, format_size
 from etcd_dr.errors import (
@@ -61,7 +59,8 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring.snapshot_files import with_kubeadm_files, with_machine_configs
+from etcd_dr.wiring.backups import backup_wiring
+from etcd_dr.wiring.snapshot_files import with_default_files
 from etcd_dr.wiring.stores import layout_of, open_store
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.archive import Archive
@@ -252,9 +251,7 @@ def _save_snapshot(
 ) -> _SaveResult:
     access = destination.access
     context = access.context
-    target = with_kubeadm_files(access.target, context)
-    if target.talos is not None:
-        target = with_machine_configs(target, context)
+    target = with_default_files(access.target, context)
     request = TakeSnapshotRequest(
         reason="on-demand",
         taken_by=whoami(),
@@ -311,7 +308,6 @@ def _save_disaster_copy(
 ) -> _SaveResult:
     # Imported here, so that a regular save does not load the decoders for external backups.
     from etcd_dr.workflows.external_backups.import_file import ImportRequest, import_file
-    from etcd_dr.workflows.talos.disaster_copy import open_best_copy
 
     access = destination.access
     context = access.context
@@ -319,14 +315,14 @@ def _save_disaster_copy(
     ports = ConfiguredToolset(target, context, access.archive)
     check_can_store(ports)
     catalog = read_catalog(access.archive)
-    with open_best_copy([options.endpoint] if options.endpoint else ports.fleet.nodes(), dependencies=ports) as best:
+    with backup_wiring(target).copy_database(target, context, node=options.endpoint) as best:
         request = ImportRequest(
             taken_by=whoami(),
             taken_at=context.clock.now(),
-            platform="talos",
+            platform=best.source.platform,
             labels={**target.labels, **labels},
             reason="disaster-copy",
-            source=SourceFacts(kind="talos", endpoint=best.chosen.address, platform="talos"),
+            source=best.source,
         )
         outcome = import_file(best.path, request, catalog, dependencies=ports)
     url, location = destination.finish(outcome.snapshot)
@@ -389,12 +385,10 @@ def _open_destination(
         section = parse_store_url(directory)
         configured = target_with_members(invocation)
         target = replace(
-            configured,
-            talos=configured.talos.model_copy(update={"machine_configs": False}) if configured.talos else None,
+            backup_wiring(configured).without_files(configured),  # A plain file cannot contain them.
             store=section,
             encryption=EncryptionSection(enabled=False),
             compression=CompressionSection(algorithm="none"),
-            control_plane_files=ControlPlaneFilesSection(kubeadm=False),  # A plain file cannot contain them.
         )
         cluster = target.effective_name
         with closing(open_store(section, context, None)) as store:

@@ -1,4 +1,4 @@
-"""The rules for a rebuild on blank machines that need only a snapshot and its control-plane files.
+"""The rules for a rebuild on blank kubeadm machines that need only a snapshot and its control-plane files.
 
 Readiness and the restore both apply these rules, so readiness cannot promise a rebuild that the restore rejects. A rule
 belongs in domain/kubeadm/machine_requirements.py only if it needs a machine or an option of the recovery.

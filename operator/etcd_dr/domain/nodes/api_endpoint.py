@@ -1,4 +1,4 @@
-"""TODO."""
+"""Parses the address at which the nodes reach the Kubernetes API servers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""TODO."""
+"""The conventional directories and static pods of a Kubernetes control-plane node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""TODO."""
+"""Reads the image and the command line from a static pod manifest."""
 
 from __future__ import annotations
 

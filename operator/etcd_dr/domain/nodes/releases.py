@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.nodes.bundled_etcd import K3S_RELEASES, RELEASES_BY_DISTRIBUTION, TALOS_RELEASES
+from etcd_dr.domain.nodes.bundled_etcd import K3S_RELEASES, RELEASES_BY_DISTRIBUTION
 from etcd_dr.domain.nodes.platforms import Platform, get_platform
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
@@ -103,9 +103,10 @@ def parse_upgrade_target(text: str, *, platform: Platform) -> UpgradeTarget:
 
     Raises UsageError if the value is invalid or refers to an unknown release.
     """
+    subject = f"--to {text[:60]}"
 
     def usage_error(message: str, next_step: str) -> UsageError:
-        return UsageError(message, subject=f"--to {text[:60]}", next_step=next_step)
+        return UsageError(message, subject=subject, next_step=next_step)
 
     match = _TARGET_VERSION.fullmatch(text.strip())
     if match is None:
@@ -141,12 +142,7 @@ def parse_upgrade_target(text: str, *, platform: Platform) -> UpgradeTarget:
             "kubernetes-1.34 or --to v1.34.3+k3s1. You can omit the distribution only if control_plane.platform is "
             "static-pod or the cluster runs on Talos.",
         )
-    if platform.has_machine_api and (name != "Talos" or (not product and minor > max(TALOS_RELEASES))):
-        raise usage_error(
-            f"unknown Talos version (on Talos, upgrading Kubernetes to {major}.{minor} does not change the etcd "
-            "version)",
-            "Specify a Talos version, such as --to 1.12, or an etcd version, such as --to 3.6.",
-        )
+    platform.validate_upgrade_release(name, minor, is_implied=not product, subject=subject)
     target = _bundled_target(name, minor, patch, usage_error)
     is_first_build = build is None or int(build["number"] or 1) == 1
     rebuild_version = None if is_first_build else EtcdVersion.parse(_REBUILD_VERSIONS.get((minor, patch or 0), ""))

@@ -8,9 +8,10 @@ from itertools import groupby
 from textwrap import indent
 
 from etcd_dr.domain.etcd_version import ETCDCTL_34_RESTORE_WARNING, EtcdVersion, manual_restore_command, restore_tool
-from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
+from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.readiness.kit import CONFIG_NAME, SCRIPT_NAME, KitFacts
 from etcd_dr.domain.signatures import ALLOWED_SIGNERS_NAME, SIGNATURE_NAMESPACE_PREFIX, principal
+from etcd_dr.domain.snapshots.backup_rules import get_backup_rules
 from etcd_dr.domain.snapshots.manifest import TopologyMember, membership_options, plugin_of
 from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint_parts
@@ -206,8 +207,8 @@ def _list_item(step: str) -> str:
 
 def _manual_restore_section(facts: KitFacts) -> Iterator[str]:
     yield "\n## 4. Restore without etcd-dr"
-    platform_steps = _PLATFORM_RESTORE_STEPS.get("k3s" if facts.server is not None else facts.platform)
-    if platform_steps is None:
+    platform_restore = get_backup_rules("k3s" if facts.server is not None else facts.platform).kit_restore("raised.db")
+    if platform_restore is None:
         yield (
             "\nDownload and check the snapshot first. Before you restore it, stop every kube-apiserver and "
             "every etcd member, and move the old data directories aside. Do not delete them."
@@ -227,7 +228,10 @@ def _manual_restore_section(facts: KitFacts) -> Iterator[str]:
     server = EtcdVersion.parse(facts.server_version or "")
     program, bump = manual_restore_command(server, bump_revision=_REVISION_BUMP)
     yield f"{program} snapshot status etcd.db -w table"
-    yield from platform_steps if platform_steps is not None else _member_restore_commands(facts, program, bump)
+    if platform_restore is None:
+        yield from _member_restore_commands(facts, program, bump)
+    else:
+        yield from (*_REVISION_BUMP_COMMANDS, platform_restore.command, "```", f"\n{platform_restore.note}")
     if restore_tool(server) == "etcdctl":
         yield f"\n{ETCDCTL_34_RESTORE_WARNING}."
     if facts.covered_until is not None:
@@ -247,7 +251,7 @@ def _manual_restore_section(facts: KitFacts) -> Iterator[str]:
             f"python3 {SCRIPT_NAME} etcd.db REVISION then.db plain/*      # requires Python 3.11 or later; restore "
             "then.db instead of etcd.db\n```"
         )
-    if platform_steps is None:
+    if platform_restore is None:
         yield (
             "\nAfter the restore, start all members at the same time. Then restart the API servers, controllers and "
             "kubelets."
@@ -269,39 +273,6 @@ _REVISION_BUMP_COMMANDS = (
     ),
     "{ cat raised/member/snap/db; openssl dgst -sha256 -binary raised/member/snap/db; } > raised.db",
 )
-_PLATFORM_RESTORE_STEPS = {
-    "talos": (
-        *_REVISION_BUMP_COMMANDS,
-        "talosctl -e NODE -n NODE bootstrap --recover-from=./raised.db",
-        "```",
-        (
-            "\nRun the `etcdutl` and `openssl` commands first. Do not continue unless both succeed. Wipe etcd "
-            "on all control-plane nodes, then run `talosctl bootstrap` against one node. The other nodes join "
-            "automatically."
-        ),
-        (
-            "See `etcd-dr docs restore-talos-manually` for the full procedure. Print that page now and keep it with "
-            "this kit."
-        ),
-    ),
-    "k3s": (
-        *_REVISION_BUMP_COMMANDS,
-        f"{DistributionServer(K3S).restore_command('raised.db')}   # on RKE2: rke2",
-        "```",
-        (
-            "\nStop all servers, then run the last command on one of them. The other servers must then join the "
-            "cluster again. You cannot restore without the server token."
-        ),
-        (
-            "See `etcd-dr docs restore-an-external-backup` for the full procedure. Print that page now and keep it "
-            "with this kit."
-        ),
-    ),
-}
-"""Restore instructions for platforms whose restore command cannot bump the revision.
-
-On these platforms, the user bumps the revision in the snapshot file before restoring it.
-"""
 
 
 def _signers_section(facts: KitFacts) -> Iterator[str]:

@@ -24,10 +24,9 @@ from enum import IntEnum
 
 from etcd_dr.domain.cluster import Member, MemberStatus, format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.snapshots.backup_rules import get_backup_rules
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import AccessDenied, EtcdError, Failure, NoUsableMember, TlsRefused
-from etcd_dr.hints import ShellCommand, hint
 
 _CORRUPT_ALARM = re.compile(r"memberID:(\d{1,20})\s+alarm:CORRUPT", re.ASCII)
 
@@ -299,14 +298,7 @@ def no_candidate_error(choice: MemberChoice, *, platform: str) -> EtcdError:
     failures = [member.observed.failure or Failure("", "") for member in choice.rejected]
     codes = {failure.code for failure in failures}
     kind = next((kind for kind in (TlsRefused, AccessDenied) if codes == {kind.code}), NoUsableMember)
-    next_step = hint("Check the health of the members:", ShellCommand("etcd-dr status health"))
-    if get_platform(platform).has_machine_api:
-        next_step = hint(
-            "Diagnose the nodes:",
-            ShellCommand("etcd-dr doctor"),
-            "If etcd is not responding on any node, copy the database file instead:",
-            ShellCommand("etcd-dr snapshot save --from-data-dir"),
-        )
+    next_step = get_backup_rules(platform).no_member_hint
     if kind is not NoUsableMember:
         next_step = failures[0].next_step or next_step
     if len(reasons) == 1:

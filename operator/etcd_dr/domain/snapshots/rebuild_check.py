@@ -1,4 +1,4 @@
-"""TODO."""
+"""The problems that prevent a rebuild on blank machines, and the checks that all platforms share."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, timedelta
 
 from etcd_dr.domain.findings import Finding, Severity
-from etcd_dr.domain.snapshots.file_coverage import machine_config_host
+from etcd_dr.domain.snapshots.backup_rules import get_backup_rules
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.timeline import ACCEPT_HINT, Timeline
@@ -74,8 +74,8 @@ def _check_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[
 
     The comparison ignores node names, because nodes can be replaced.
     """
-    if newest.summary.source_kind == "talos" and _has_only_machine_configs(recent[0].manifest):
-        return  # The operator's role cannot read them. Retention keeps the newest copies for a rebuild.
+    if get_backup_rules(newest.summary.source_kind).may_omit_files(recent[0].manifest):
+        return
     if _companion_names(recent[0].manifest) <= _companion_names(newest.manifest):
         return
     before = _companions_by_path(recent[0].manifest)
@@ -106,10 +106,6 @@ def _check_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[
         f"that contains them is {last.id}",
         next_step,
     )
-
-
-def _has_only_machine_configs(manifest: Manifest) -> bool:
-    return all(map(machine_config_host, _companion_names(manifest)))
 
 
 def _companion_names(manifest: Manifest) -> set[str]:

@@ -554,12 +554,12 @@ def _snapshot_path(facts: RollbackFacts) -> RollbackPath:
 
 
 def _restore_steps(facts: RollbackFacts, rollback_snapshot: RollbackSnapshot) -> tuple[str, ...]:
-    if facts.platform.has_kubelet and len(minor_releases(rollback_snapshot.kubernetes_versions)) == 1:
+    command = facts.platform.version_rollback_command(str(rollback_snapshot.id))
+    if command and len(minor_releases(rollback_snapshot.kubernetes_versions)) == 1:
         identity = " --identity FILE" if rollback_snapshot.is_encrypted else ""
-        command = f"etcd-dr restore {rollback_snapshot.id} --allow-data-loss --match-snapshot-version{identity}"
         kubernetes = " and ".join(rollback_snapshot.kubernetes_versions)
         versions = f"etcd {rollback_snapshot.version} and Kubernetes {kubernetes}"
-        return (hint(f"Restore the data, and return every node to {versions}:", ShellCommand(command)),)
+        return (hint(f"Restore the data, and return every node to {versions}:", ShellCommand(command + identity)),)
     # Recovery discards the data of members that fail to start only if `--at` is specified. A snapshot ID is not
     # sufficient.
     restore_flags = (

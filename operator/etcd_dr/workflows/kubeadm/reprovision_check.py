@@ -1,16 +1,47 @@
-"""TODO."""
+"""Checks whether kubeadm can set up blank machines from a snapshot and its control-plane files."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
-from etcd_dr.domain.nodes.expectations import RebuildProblem
+from etcd_dr.domain.kubeadm.reprovision_check import (
+    SETTINGS_KEYS,
+    check_authorities,
+    check_completeness,
+    check_encryption,
+    check_key_pairs,
+    check_stored_settings,
+)
+from etcd_dr.domain.kubeadm.reprovision_files import select_rebuild_files
+from etcd_dr.domain.kubeadm.settings import KUBEADM_CONFIG
+from etcd_dr.domain.nodes.expectations import Expectations, RebuildProblem
 from etcd_dr.domain.snapshots.companions import CompanionFile
+from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
+from etcd_dr.errors import ConfigError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.encryption_at_rest import ReadKeys
 from etcd_dr.workflows.snapshots.control_plane_data import read_control_plane_data
-from etcd_dr.workflows.snapshots.rebuild_check import _check
+from etcd_dr.workflows.snapshots.key_files import try_key_file
+from etcd_dr.workflows.snapshots.rebuild_check import BackupContents, ReprovisionCheck
+
+_NOT_KUBEADM = RebuildProblem(
+    code=RebuildCode.NOT_KUBEADM,
+    summary="kubeadm does not manage this control plane, so the files that a rebuild needs are unknown",
+    is_unknown=True,
+)
+
+
+class KubeadmReprovisionCheck(ReprovisionCheck):
+    config_maps = tuple(SETTINGS_KEYS.values())
+
+    def run(self, expects: Expectations, backup: BackupContents) -> Expectations:
+        if not _is_managed_by_kubeadm(backup):
+            return expects.replace(rebuild=(_NOT_KUBEADM,))
+        problems = _check(backup, kubernetes_versions=expects.kubernetes_versions or ())
+        return expects.replace(rebuild=tuple(problems), control_plane=backup.data.facts)
 
 
 def check_rebuild_files(
@@ -22,5 +53,43 @@ def check_rebuild_files(
     result means that every check ran and passed. A check that cannot be completed yields a problem with `is_unknown`
     set. `etcd_version` is the version that wrote the database, if it is known.
     """
-    data = read_control_plane_data(database, context)
-    return tuple(_check(data, files, read_keys, trials=(), etcd_version=etcd_version))
+    data = read_control_plane_data(database, context, config_maps=KubeadmReprovisionCheck.config_maps)
+    return tuple(_check(BackupContents(data, files, read_keys, etcd_version)))
+
+
+def _is_managed_by_kubeadm(backup: BackupContents) -> bool:
+    if not any(key.endswith(SETTINGS_KEYS[KUBEADM_CONFIG]) for key in backup.data.config_maps):
+        return False
+    # A hosted control plane can have kubeadm's ConfigMap, but its API server is not a pod of the same cluster.
+    return backup.data.has_api_server_pod or bool(select_rebuild_files(backup.files).kubeadm_manifests)
+
+
+def _check(backup: BackupContents, *, kubernetes_versions: Sequence[str] = ()) -> Iterator[RebuildProblem]:
+    data = backup.data
+    selection = select_rebuild_files(backup.files)
+    if data.has_external_ca and not selection.external_keys:  # The controller manager's manifest is not stored.
+        selection = replace(selection, external_keys=(f"{selection.certificates_directory}/ca.key",))
+    key_file = selection.referenced.get(selection.encryption_config or "")
+    config_maps = data.config_maps
+    trial = None
+    if key_file is not None:
+        secrets_trial = try_key_file(key_file, data.samples, backup.read_keys, is_in_use=True)
+        trial = next(
+            (other for other in backup.trials if other.name == key_file.name and not other.decrypts_all), secrets_trial
+        )
+        with suppress(ConfigError):  # The trial reports an invalid file.
+            keys = backup.read_keys(key_file.body, key_file.name)
+            config_maps = {key: keys.decrypt(key, value) for key, value in config_maps.items()}
+    yield from check_completeness(selection)
+    yield from check_stored_settings(
+        config_maps,
+        selection,
+        etcd_version=backup.etcd_version,
+        kubernetes_versions=kubernetes_versions,
+    )
+    yield from check_key_pairs(selection)
+    yield from check_authorities(selection, config_maps)
+    yield from check_encryption(selection, trial, has_encrypted_values=bool(data.samples), uses_kms=data.uses_kms)
+
+
+IMPLEMENTATION = KubeadmReprovisionCheck()

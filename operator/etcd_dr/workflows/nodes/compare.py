@@ -19,7 +19,6 @@ from urllib.parse import urlsplit
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.config.target import Target
-from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
 from etcd_dr.domain.nodes.environment import (
     EnvironmentDifference,
     LoginIdentity,
@@ -38,12 +37,12 @@ from etcd_dr.domain.nodes.keys import (
     fingerprint_node_files,
     read_flags,
 )
+from etcd_dr.domain.platforms import platform_of_files
+from etcd_dr.domain.snapshots.backup_rules import get_backup_rules
 from etcd_dr.domain.snapshots.companions import CompanionFile, find_companion, parse_name
 from etcd_dr.domain.snapshots.key_files import has_key_file_name, is_key_file
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.stale_state import StaleKubernetesState
-from etcd_dr.domain.talos.config_comparison import compare_secrets
-from etcd_dr.domain.talos.secrets import fingerprint_machine_config
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, NodeError, NodeUnreachable
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
@@ -51,7 +50,6 @@ from etcd_dr.ports.control_plane import ControlPlane, InspectableNode, Node
 from etcd_dr.ports.encryption_at_rest import ListKeys
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.companions import try_read_companions
-from etcd_dr.workflows.talos.machine_configs import read_expected_secrets
 
 _INSPECT_TIMEOUT_SECONDS = 10.0
 _DEFAULT_API_SERVER_MANIFEST = "/etc/kubernetes/manifests/kube-apiserver.yaml"
@@ -110,20 +108,16 @@ def describe_companions(files: Iterable[CompanionFile], context: Context) -> tup
 
 
 def _fingerprint(node: str, files: Mapping[str, bytes]) -> NodeFingerprints:
-    if MACHINE_CONFIG_PATH in files:
-        return fingerprint_machine_config(node, files[MACHINE_CONFIG_PATH])
-    return fingerprint_node_files(node, files)
+    return get_backup_rules(platform_of_files(files)).fingerprint_files(node, files)
 
 
 def compare_nodes(snapshot: Snapshot, environment: RestoreEnvironment) -> Iterator[EnvironmentDifference]:
     control_plane = environment.control_plane
     manifest = snapshot.manifest
-    if environment.machine_configs:
-        snapshots = environment.read_snapshots()
-        secrets = read_expected_secrets(snapshot, snapshots, environment.archive, decoder=environment.decoder)
-        yield from compare_secrets(
-            {parse_name(file.name)[0]: file.body for file in environment.machine_configs}, secrets
-        )
+    if environment.machine_configs is not None:
+        yield from environment.machine_configs(snapshot, environment)
+    if environment.platform_comparison is not None:
+        yield from environment.platform_comparison(snapshot, environment)
     if control_plane is None:
         return
     expected = manifest.expects.nodes if manifest.expects is not None else None
@@ -275,8 +269,9 @@ class RestoreEnvironment:
     archive: Archive
     decoder: Callable[[], Decoder]
     control_plane: ControlPlane | None = None
-    machine_configs: Sequence[CompanionFile] = ()
-    """The current configurations of the nodes on Talos."""
+    machine_configs: EnvironmentComparison | None = None
+    platform_comparison: EnvironmentComparison | None = None
+    """Compares the node settings that are available only through the platform's API."""
     read_snapshots: Callable[[], Sequence[Snapshot]] = tuple
     restores_database: bool = True
     replaced_files: Mapping[str, tuple[str, ...]] = field(default_factory=dict)

@@ -14,15 +14,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from types import MappingProxyType
 from typing import Protocol
 
 from etcd_dr.domain.cluster import Member, format_etcd_id
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.signatures import UNSIGNED
 from etcd_dr.domain.snapshots.manifest import (
     DatabaseFacts,
@@ -210,13 +208,7 @@ def stored_usage(
     return status.usage.with_names() if is_readable or names_in_clear else status.usage.without_names()
 
 
-def topology_of(
-    members: Iterable[Member], *, talos_endpoints: Mapping[int, str] = MappingProxyType({})
-) -> tuple[TopologyMember, ...]:
-    def talos_address(member: Member) -> str:
-        host = url_host_port(talos_endpoints.get(member.id, ""))[0]
-        return "" if host == url_host_port(next(iter(member.client_urls), ""))[0] else host
-
+def topology_of(members: Iterable[Member]) -> tuple[TopologyMember, ...]:
     return tuple(
         TopologyMember(
             id=format_etcd_id(member.id),
@@ -224,7 +216,6 @@ def topology_of(
             peer_urls=member.peer_urls,
             client_urls=member.client_urls,
             is_learner=member.is_learner,
-            talos_address=talos_address(member),
         )
         for member in members
     )

@@ -9,7 +9,6 @@ from pathlib import Path
 
 from etcd_dr import boltdb
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.kubeadm.reprovision_check import SETTINGS_KEYS
 from etcd_dr.domain.nodes.expectations import ControlPlaneFacts
 from etcd_dr.domain.nodes.kms import KMS_PREFIX
 from etcd_dr.domain.objects.components import API_SERVER_KEYS, CONTROL_PLANE_ROLE, NODE_KEYS
@@ -24,8 +23,7 @@ from etcd_dr.ports.context import Context
 from etcd_dr.workflows.snapshots.key_files import EncryptedSample, sample_encrypted_values
 
 _SECRETS = b"/secrets/"
-_KUBEADM_CONFIG = b"/configmaps/kube-system/kubeadm-config"
-_CONFIG_MAPS = (CLUSTER_INFO, EXTENSION_AUTHENTICATION, ROOT_CA, *SETTINGS_KEYS.values())
+_CONFIG_MAPS = (CLUSTER_INFO, EXTENSION_AUTHENTICATION, ROOT_CA)
 _CONTROLLER_MANAGER_KEYS = b"/pods/kube-system/kube-controller"
 _NO_SIGNING_KEY = encode_field(3, "--cluster-signing-key-file=")  # an entire word of a container's command
 _HEAD_BYTES = 64  # enough for the fields of a record that precede its value
@@ -40,7 +38,6 @@ class ControlPlaneData:
     """The oldest Secrets of each encryption key."""
     uses_kms: bool = False
     has_external_ca: bool = False
-    has_kubeadm_config: bool = False
     has_api_server_pod: bool = False
     kubernetes_minors: set[int] = field(default_factory=set)
     talos_minors: set[int] = field(default_factory=set)
@@ -58,7 +55,9 @@ class ControlPlaneData:
         )
 
 
-def read_control_plane_data(database: Path, context: Context) -> ControlPlaneData:
+def read_control_plane_data(database: Path, context: Context, *, config_maps: Sequence[bytes] = ()) -> ControlPlaneData:
+    """`config_maps` has the key suffixes of additional ConfigMaps to read from the `kube-` namespaces."""
+    suffixes = (*_CONFIG_MAPS, *config_maps)
     data = ControlPlaneData()
     # Only the start of each key is searched, which is too short for the full names of the ConfigMaps.
     words = [b"/configmaps/kube-", API_SERVER_KEYS, _CONTROLLER_MANAGER_KEYS, _SECRETS, NODE_KEYS]
@@ -70,8 +69,7 @@ def read_control_plane_data(database: Path, context: Context) -> ControlPlaneDat
             if _SECRETS in key:
                 data.uses_kms |= KMS_PREFIX in bytes(record[: len(key) + _HEAD_BYTES])
                 yield key, record
-            elif key.endswith(_CONFIG_MAPS):
-                data.has_kubeadm_config |= key.endswith(_KUBEADM_CONFIG)
+            elif key.endswith(suffixes):
                 data.config_maps[key] = KeyVersion.parse(record).value or b""
                 data.uses_kms |= data.config_maps[key].startswith(KMS_PREFIX)
             elif _CONTROLLER_MANAGER_KEYS in key:

@@ -12,6 +12,7 @@ from shlex import quote
 from etcd_dr import boltdb
 from etcd_dr.domain.etcd_version import ETCDCTL_34_RESTORE_WARNING, EtcdVersion, manual_restore_command, restore_tool
 from etcd_dr.domain.nodes.distributions import K0S, K3S, RKE2, DistributionServer
+from etcd_dr.domain.snapshots.backup_rules import ManualRestore, get_backup_rules
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import Manifest, membership_options
 from etcd_dr.domain.snapshots.revision_bump import bump_for
@@ -76,19 +77,13 @@ def restore_instructions(
 
 def _platform_restore_command(
     file: Path, snapshot: Snapshot, server: DistributionServer | None
-) -> tuple[str, str] | None:
-    """Return the restore command and a note for Talos, k0s, k3s or RKE2, or None for other platforms."""
+) -> ManualRestore | None:
+    """Return the restore command of the platform or distribution, or None if etcd's own tools are used."""
     manifest = snapshot.manifest
-    if manifest.source.platform == "talos":
-        return (
-            f"talosctl -e NODE -n NODE bootstrap --recover-from={quote(str(file))}",
-            (
-                "Run this command for one node only, after you have wiped etcd on all nodes. For the full "
-                "procedure, see `etcd-dr docs restore-talos-manually`."
-            ),
-        )
+    if restore := get_backup_rules(manifest.source.platform).manual_restore(file):
+        return restore
     if "k0s_backup_" in (manifest.source.original_name or "") or (server is not None and server.distribution is K0S):
-        return (
+        return ManualRestore(
             (
                 f"(set -C; cat {quote(str(file))} > k0s/etcd-snapshot.db && cd k0s && tar -czf - * > ../raised.tar.gz) "
                 "&& k0s restore raised.tar.gz"
@@ -101,7 +96,7 @@ def _platform_restore_command(
     server = server or _detect_server(file, manifest)
     if server is None:
         return None
-    return (
+    return ManualRestore(
         server.restore_command(str(file)),
         (
             "Stop all servers, and run this command on one server only. Then rejoin the other servers. For the full "

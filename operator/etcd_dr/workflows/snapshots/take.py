@@ -35,6 +35,7 @@ from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.snapshots.ancestry import Relation
+from etcd_dr.domain.snapshots.backup_rules import get_backup_rules
 from etcd_dr.domain.snapshots.clones import CLONE_HINT, describe_clone
 from etcd_dr.domain.snapshots.key_files import find_key_file_problem
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts, KeyFileTrial, Manifest, SourceFacts
@@ -356,7 +357,7 @@ class _SnapshotRun:
                 self.expects,
                 plain,
                 files,
-                is_talos=self.request.platform == "talos",
+                source=self.request.platform,
                 etcd_version=etcd_version,
                 trials=self.key_files,
                 dependencies=self.dependencies,
@@ -539,7 +540,18 @@ class _SnapshotRun:
         request = self.request
         status = received.source.status
         observed = received.source.observed
-        is_talos = get_platform(request.platform).has_machine_api
+        source = SourceFacts(
+            kind="etcd",
+            cluster_id=format_etcd_id(status.cluster_id),
+            member_id=format_etcd_id(status.member_id) if status.member_id else None,
+            member_name=observed.member.name if observed.member else None,
+            endpoint=observed.endpoint,
+            etcd_version=status.version or None,
+            platform=request.platform,
+        )
+        members = member_list.members if member_list and member_list.members else received.status.members
+        topology = topology_of(correct_members(members, self.misrecorded))
+        rules = get_backup_rules(request.platform)
         return Manifest(
             id=str(received.snapshot_id),
             cluster=self.dependencies.archive.cluster,
@@ -549,25 +561,8 @@ class _SnapshotRun:
             tool_version=__version__,
             reason=request.reason,
             duration_seconds=round(self._seconds_since(self.started), 3),
-            source=SourceFacts(
-                kind="talos" if is_talos else "etcd",
-                cluster_id=None
-                if is_talos
-                else format_etcd_id(status.cluster_id),  # Talos does not report the cluster ID
-                member_id=format_etcd_id(status.member_id) if status.member_id else None,
-                member_name=observed.member.name if observed.member else None,
-                endpoint=observed.endpoint,
-                etcd_version=status.version or None,
-                platform=request.platform,
-                talos_ca=format_etcd_id(status.cluster_id) if is_talos else None,
-            ),
-            topology=topology_of(
-                correct_members(
-                    member_list.members if member_list and member_list.members else received.status.members,
-                    self.misrecorded,
-                ),
-                talos_endpoints=self.endpoints if is_talos else {},
-            ),
+            source=rules.describe_source(source),
+            topology=rules.describe_topology(topology, self.endpoints),
             database=database_facts(
                 received.status, size_bytes=received.checked.file_bytes, misrecorded=self.misrecorded
             ),

@@ -11,13 +11,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
 from etcd_dr import boltdb
 from etcd_dr.domain.database import DatabaseCopy
+from etcd_dr.domain.snapshots.best_copy import BestCopy
 from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS, SnapshotLimits
+from etcd_dr.domain.snapshots.manifest import SourceFacts
 from etcd_dr.domain.talos.node_state import DATABASE_FILE
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import AccessDenied, EtcdError, LocalStorageFull, NoUsableMember
@@ -42,13 +43,6 @@ class DisasterCopyDependencies(Protocol):
 
     @property
     def scratch(self) -> ScratchSpace: ...
-
-
-@dataclass(frozen=True, slots=True)
-class BestCopy:
-    path: Path
-    chosen: DatabaseCopy
-    copies: tuple[DatabaseCopy, ...]
 
 
 @contextmanager
@@ -92,7 +86,8 @@ def open_best_copy(addresses: Sequence[str], *, dependencies: DisasterCopyDepend
                 "database.copied", node=copy.address, bytes=copy.size_bytes, reason=copy.problem or None
             )
         chosen, path = best
-        yield BestCopy(path, chosen, tuple(copies))
+        source = SourceFacts(kind="talos", endpoint=chosen.address, platform="talos")
+        yield BestCopy(path, chosen, tuple(copies), source)
 
 
 def _copy_with_retries(

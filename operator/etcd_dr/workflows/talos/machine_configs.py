@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
+from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.expectations import ControlPlaneFacts
-from etcd_dr.domain.snapshots.companions import CompanionFile
+from etcd_dr.domain.snapshots.companions import CompanionFile, parse_name
 from etcd_dr.domain.snapshots.file_coverage import machine_config_host
 from etcd_dr.domain.snapshots.file_sources import describe_secret_changes, find_files_snapshot
 from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.talos.config_comparison import ExpectedSecrets
+from etcd_dr.domain.talos.config_comparison import ExpectedSecrets, compare_secrets
 from etcd_dr.domain.talos.config_documents import get, strings
 from etcd_dr.domain.talos.machine_config import companion_host, parse_machine_config
 from etcd_dr.domain.talos.maintenance import ADDRESSES
@@ -25,6 +26,7 @@ from etcd_dr.ports.talos import TalosFleet, TalosNode
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.companions import try_read_companions
 from etcd_dr.workflows.markers import read_combined_marker
+from etcd_dr.workflows.nodes.compare import RestoreEnvironment
 
 _WRONG_FILES = (RebuildCode.CA_MISMATCH, RebuildCode.SECRETS_UNREADABLE)
 
@@ -68,6 +70,15 @@ def read_control_plane_configs(fleet: TalosFleet, *, deadline: float) -> list[Co
         return None
 
     return [file for file in run_all(read, fleet.nodes()) if file is not None]
+
+
+def compare_machine_configs(
+    configs: Sequence[CompanionFile], snapshot: Snapshot, environment: RestoreEnvironment
+) -> Iterator[EnvironmentDifference]:
+    """Compare the secrets in the nodes' current configurations with the secrets that a snapshot expects."""
+    snapshots = environment.read_snapshots()
+    secrets = read_expected_secrets(snapshot, snapshots, environment.archive, decoder=environment.decoder)
+    yield from compare_secrets({parse_name(file.name)[0]: file.body for file in configs}, secrets)
 
 
 def read_expected_secrets(

@@ -1,4 +1,4 @@
-"""TODO."""
+"""Reads etcd's settings and files from the Talos nodes for an upgrade check."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from etcd_dr.errors import (
 )
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.talos import TalosFleet, TalosNode
-from etcd_dr.workflows.upgrades.survey import _hosts
+from etcd_dr.workflows.upgrades.survey import member_hosts
 
 ReadRecords = Callable[[TalosNode, int | None, Callable[[], float]], MemberRecords]
 """Reads a member's files from a Talos node, or raises EtcdError.
@@ -41,7 +41,7 @@ def survey_talos_nodes(
     which requires the os:admin role.
     """
     until = clock.monotonic() + deadline
-    members = {host: row.member.id for row in cluster.view.listed for host in _hosts(row)}
+    members = {host: row.member.id for row in cluster.view.listed for host in member_hosts(row)}
     addresses = fleet.nodes()
     inspected = dict[int, MemberUpgradeFacts]()
     failures = dict.fromkeys(addresses, f"no response within {deadline:g} s")

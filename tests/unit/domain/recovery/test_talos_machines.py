@@ -22,6 +22,7 @@ from etcd_dr.domain.recovery.assessment import (
 from etcd_dr.domain.recovery.assessor import assess
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.talos.backups import TalosBackupRules
 from etcd_dr.domain.talos.machine_config import MachineConfig, StoredConfig
 from etcd_dr.domain.talos.maintenance import MaintenanceMachine
 from etcd_dr.domain.talos.new_machines import plan_moves
@@ -83,7 +84,8 @@ def assess_with(
         )
         for n in numbers
     )
-    topology = topology_of(members, talos_endpoints={0xA0 + n: f"talos://10.0.0.{n}:50000" for n in numbers})
+    endpoints = {0xA0 + n: f"talos://10.0.0.{n}:50000" for n in numbers}
+    topology = TalosBackupRules().describe_topology(topology_of(members), endpoints)
     [snapshot] = CATALOG.snapshots
     catalog = ProbeResult(catalog_of(snapshot.with_records(manifest=snapshot.manifest.replace(topology=topology))))
     no_responses = Observation(START_TIME, ())
