@@ -37,7 +37,8 @@ from etcd_dr.adapters.kubernetes.pod_trial import PodTrials
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.kubeadm.cluster_records import COLLECTIONS, ClusterRecords
 from etcd_dr.domain.kubeadm.endpoint_references import SEARCHED_COLLECTIONS, EndpointChange
-from etcd_dr.domain.kubeadm.webhook_deadlocks import WebhookExemption, predict_deadlocks
+from etcd_dr.domain.kubeadm.webhook_deadlocks import predict_deadlocks
+from etcd_dr.domain.objects.relaxed_webhooks import WebhookExemption
 from etcd_dr.domain.objects.stored import read_object
 from etcd_dr.domain.stale_state import WEBHOOK_KINDS, fail_open_hint
 from etcd_dr.errors import KubernetesError

@@ -10,11 +10,10 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 from urllib.parse import urlsplit
 
-from etcd_dr.domain.kubeadm.webhook_deadlocks import WebhookExemption
 from etcd_dr.domain.members.observation import KubernetesStatus
 from etcd_dr.domain.nodes.api_servers import ApiServerPod
 from etcd_dr.domain.nodes.node_objects import NodeMarks, NodeObject
-from etcd_dr.domain.objects.relaxed_webhooks import RelaxedConfiguration
+from etcd_dr.domain.objects.relaxed_webhooks import RelaxedConfiguration, WebhookExemption
 from etcd_dr.domain.objects.resources import ApiResource, ApiResources
 from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.domain.stale_state import BlockingWebhook

@@ -8,9 +8,9 @@ from contextlib import suppress
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.concurrency import run_all, start_task
-from etcd_dr.domain.kubeadm.cluster_records import parse_node
 from etcd_dr.domain.nodes.node_objects import NodeMarks, NodeObject
 from etcd_dr.domain.objects.body import ObjectBody
+from etcd_dr.domain.objects.nodes import parse_node
 from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.errors import KubernetesError, ResourceConflict, ResourceMissing
 from etcd_dr.ports.kubernetes import KubernetesObject

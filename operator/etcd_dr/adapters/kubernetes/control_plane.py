@@ -14,10 +14,14 @@ from etcd_dr.adapters.kubernetes.cluster_objects import KubeClusterObjects
 from etcd_dr.adapters.kubernetes.fields import parse_time
 from etcd_dr.adapters.kubernetes.login import open_server
 from etcd_dr.adapters.kubernetes.pod_trial import PodTrials
-from etcd_dr.domain.kubeadm.webhook_deadlocks import WebhookExemption
 from etcd_dr.domain.members.observation import KubernetesStatus, NodeReadiness, SigningRequest
 from etcd_dr.domain.nodes.api_servers import ApiServerPod, match_api_server_pods
-from etcd_dr.domain.objects.relaxed_webhooks import CONDITION_NAME, RelaxedConfiguration, find_relaxed_webhooks
+from etcd_dr.domain.objects.relaxed_webhooks import (
+    CONDITION_NAME,
+    RelaxedConfiguration,
+    WebhookExemption,
+    find_relaxed_webhooks,
+)
 from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.domain.stale_state import WEBHOOK_KINDS, BlockingWebhook
 from etcd_dr.domain.text import collapse_whitespace

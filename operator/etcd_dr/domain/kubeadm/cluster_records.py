@@ -7,7 +7,8 @@ from dataclasses import dataclass
 
 from etcd_dr.domain.nodes.node_objects import CONTROL_PLANE_LABEL, NodeObject
 from etcd_dr.domain.objects.body import ObjectField
-from etcd_dr.domain.objects.stored import ANNOTATIONS, METADATA, SPEC, STATUS, StoredObject
+from etcd_dr.domain.objects.nodes import parse_node
+from etcd_dr.domain.objects.stored import SPEC, STATUS, StoredObject
 
 NODE_KEY = b"/minions/"
 WORKLOAD_COLLECTIONS = {
@@ -33,7 +34,6 @@ POD_TEMPLATES = {
 }
 _KUBELET_PORT = (STATUS, ObjectField(6, "daemonEndpoints"), ObjectField(1, "kubeletEndpoint"), ObjectField(1, "Port"))
 _DEFAULT_KUBELET_PORT = 10250
-_TAINT_FIELDS = (ObjectField(1, "key"), ObjectField(2, "value"), ObjectField(3, "effect"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,16 +66,3 @@ def _kubelet_host(node: StoredObject) -> str:
             if entry.text(ObjectField(1, "type")) == address_type:
                 return entry.text(ObjectField(2, "address"))
     return node.name
-
-
-def parse_node(node: StoredObject) -> NodeObject:
-    taints = node.body.parts(SPEC, ObjectField(5, "taints"))
-    return NodeObject(
-        name=node.name,
-        uid=node.uid,
-        labels=node.labels,
-        taints=[{field.name: taint.text(field) for field in _TAINT_FIELDS if taint.text(field)} for taint in taints],
-        addresses=frozenset(node.body.texts(STATUS, ObjectField(5, "addresses"), ObjectField(2, "address"))),
-        provider_id=node.body.text(SPEC, ObjectField(3, "providerID")),
-        cri_socket=node.body.entries(METADATA, ANNOTATIONS).get("kubeadm.alpha.kubernetes.io/cri-socket", ""),
-    )

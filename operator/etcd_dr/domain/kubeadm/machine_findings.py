@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.kubeadm.hardening import KUBELET_SETTINGS, describe_hardening
 from etcd_dr.domain.kubeadm.steps import RelaxWebhooks
-from etcd_dr.domain.kubeadm.webhook_deadlocks import WebhookExemption
 from etcd_dr.domain.kubeadm.worker_tasks import format_names
+from etcd_dr.domain.objects.relaxed_webhooks import WebhookExemption
 from etcd_dr.domain.recovery.journal import StepFacts, names_in
 from etcd_dr.domain.recovery.node_checks import COPIED_FILES, WEBHOOK_DEADLOCK, with_override
 from etcd_dr.domain.recovery.plan import Plan

@@ -12,16 +12,13 @@ The matching rules are those of k8s.io/apiserver, pkg/admission/plugin/webhook/p
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import chain
 
-from pydantic import BaseModel, ConfigDict
-
 from etcd_dr.domain.kubeadm.cluster_records import POD_TEMPLATES, ClusterRecords
 from etcd_dr.domain.objects.body import ObjectBody, ObjectField
-from etcd_dr.domain.objects.relaxed_webhooks import CONDITION_NAME, condition_names
+from etcd_dr.domain.objects.relaxed_webhooks import CONDITION_NAME, WebhookExemption, condition_names
 from etcd_dr.domain.objects.stored import LABELS, METADATA, SPEC, StoredObject
 from etcd_dr.domain.stale_state import WEBHOOK_KINDS
 
@@ -29,39 +26,6 @@ _SERVICE = (ObjectField(2, "clientConfig"), ObjectField(1, "service"))
 _TEMPLATE = POD_TEMPLATES["DaemonSet"]
 _MIRROR_POD_LABELS = {"component": "kube-apiserver", "tier": "control-plane"}
 _RBAC = "rbac.authorization.k8s.io"
-
-
-class WebhookExemption(BaseModel):
-    """The requests that one webhook must skip during a recovery.
-
-    Each scope is a resource and a namespace, which is empty for a cluster-scoped resource. `is_required` is false if the
-    recovery may also succeed without the exemption. `blocks_workers` is true if no worker can join without it.
-    """
-
-    model_config = ConfigDict(frozen=True)
-
-    kind: str
-    configuration: str
-    webhook: str
-    scopes: tuple[tuple[str, str], ...]
-    is_required: bool
-    blocks_workers: bool = False
-
-    def covers(self, other: WebhookExemption) -> bool:
-        is_same = (self.kind, self.configuration, self.webhook) == (other.kind, other.configuration, other.webhook)
-        return is_same and set(self.scopes) >= set(other.scopes)
-
-    @property
-    def description(self) -> str:
-        scopes = (f"{resource} in {namespace}" if namespace else resource for resource, namespace in self.scopes)
-        return f"{self.webhook} ({', '.join(scopes)})"
-
-    @property
-    def match_condition(self) -> dict[str, str]:
-        """An entry for the webhook's `matchConditions`, which excludes exactly these scopes."""
-        scope = "request.resource.resource + ' ' + (has(request.namespace) ? request.namespace : '')"
-        excluded = json.dumps([" ".join(pair) for pair in self.scopes])
-        return {"name": CONDITION_NAME, "expression": f"!({scope} in {excluded})"}
 
 
 @dataclass(frozen=True, slots=True)

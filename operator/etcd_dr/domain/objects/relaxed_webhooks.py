@@ -10,6 +10,8 @@ import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
+from pydantic import BaseModel, ConfigDict
+
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.objects.body import ObjectBody, ObjectField
 from etcd_dr.domain.objects.stored import NAME, StoredObject
@@ -66,3 +68,36 @@ def describe_relaxed_webhooks(relaxed: Iterable[RelaxedConfiguration]) -> Iterat
         names = ", ".join(configuration.webhooks)
         summary = f"admission webhooks were relaxed for a recovery, and can admit unchecked requests: {names}"
         yield Finding(WEBHOOK_RELAXED, Severity.WARNING, summary, restore_webhooks_hint([configuration]), about=names)
+
+
+class WebhookExemption(BaseModel):
+    """The requests that one webhook must skip during a recovery.
+
+    Each scope is a resource and a namespace, which is empty for a cluster-scoped resource. `is_required` is false if the
+    recovery may also succeed without the exemption. `blocks_workers` is true if no worker can join without it.
+    """
+
+    model_config = ConfigDict(frozen=True)
+
+    kind: str
+    configuration: str
+    webhook: str
+    scopes: tuple[tuple[str, str], ...]
+    is_required: bool
+    blocks_workers: bool = False
+
+    def covers(self, other: WebhookExemption) -> bool:
+        is_same = (self.kind, self.configuration, self.webhook) == (other.kind, other.configuration, other.webhook)
+        return is_same and set(self.scopes) >= set(other.scopes)
+
+    @property
+    def description(self) -> str:
+        scopes = (f"{resource} in {namespace}" if namespace else resource for resource, namespace in self.scopes)
+        return f"{self.webhook} ({', '.join(scopes)})"
+
+    @property
+    def match_condition(self) -> dict[str, str]:
+        """An entry for the webhook's `matchConditions`, which excludes exactly these scopes."""
+        scope = "request.resource.resource + ' ' + (has(request.namespace) ? request.namespace : '')"
+        excluded = json.dumps([" ".join(pair) for pair in self.scopes])
+        return {"name": CONDITION_NAME, "expression": f"!({scope} in {excluded})"}

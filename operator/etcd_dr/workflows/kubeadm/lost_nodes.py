@@ -9,9 +9,10 @@ from itertools import compress
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.kubeadm.cluster_records import NODE_KEY, ClusterRecords
 from etcd_dr.domain.kubeadm.endpoint_references import SEARCHED_COLLECTIONS, EndpointChange, EndpointReference
-from etcd_dr.domain.kubeadm.webhook_deadlocks import WebhookExemption, find_webhook_nodes, predict_deadlocks
+from etcd_dr.domain.kubeadm.webhook_deadlocks import find_webhook_nodes, predict_deadlocks
 from etcd_dr.domain.kubeadm.worker_tasks import format_names
 from etcd_dr.domain.nodes.node_objects import NodeMarks
+from etcd_dr.domain.objects.relaxed_webhooks import WebhookExemption
 from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.workflows.kubeadm.access import kubeadm_node

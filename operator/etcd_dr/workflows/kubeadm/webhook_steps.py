@@ -12,8 +12,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from etcd_dr.concurrency import start_call
 from etcd_dr.domain.kubeadm.machine_findings import exemptions_of
 from etcd_dr.domain.kubeadm.steps import AwaitNodes, RelaxWebhooks, RestoreWebhooks
-from etcd_dr.domain.kubeadm.webhook_deadlocks import WebhookExemption
-from etcd_dr.domain.objects.relaxed_webhooks import CONDITION_NAME, restore_webhooks_hint
+from etcd_dr.domain.objects.relaxed_webhooks import CONDITION_NAME, WebhookExemption, restore_webhooks_hint
 from etcd_dr.domain.recovery.journal import StepFacts, names_in
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import EtcdDrError, KubernetesError

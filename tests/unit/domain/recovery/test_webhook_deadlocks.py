@@ -26,8 +26,9 @@ from etcd_dr.cli.recovery.terminal_dialog import TerminalDialog
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.kubeadm.cluster_records import ClusterRecords
 from etcd_dr.domain.kubeadm.machine_findings import describe_machines, needs_consent
-from etcd_dr.domain.kubeadm.webhook_deadlocks import WebhookExemption, predict_deadlocks
+from etcd_dr.domain.kubeadm.webhook_deadlocks import predict_deadlocks
 from etcd_dr.domain.objects.body import ObjectBody
+from etcd_dr.domain.objects.relaxed_webhooks import WebhookExemption
 from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.domain.recovery.candidate import PlanOptions
 from etcd_dr.domain.recovery.plan import Plan
