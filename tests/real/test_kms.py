@@ -137,7 +137,7 @@ def test_reads_the_settings_and_the_nodes(
     if shutil.which(relay) is None:
         pytest.skip(f"{relay} is not installed")
     monkeypatch.setattr(
-        kms_client, "load_script", lambda name: f'{load_script(name)}relay() {{ relay_with_{relay} "$1"; }}\n'
+        kms_client, "load_script", lambda *script: f'{load_script(*script)}relay() {{ relay_with_{relay} "$1"; }}\n'
     )
 
     with plugin(program, is_abstract=is_abstract) as socket:

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.nodes.script_files import SCRIPTS_DIRECTORY
+from etcd_dr import adapters
 
 pytestmark = pytest.mark.suite("integration")
 
 
 def test_shellcheck_finds_nothing(stock_program: Callable[[str], Path]) -> None:
-    scripts = sorted(SCRIPTS_DIRECTORY.glob("*.sh"))
+    scripts = sorted(Path(adapters.__file__).parent.glob("*/sh/*.sh"))
 
     result = subprocess.run([stock_program("shellcheck"), *scripts], capture_output=True, text=True, check=False)
 

@@ -26,7 +26,6 @@ from pydantic import Field
 from etcd_dr.adapters.local_files import read_user_file
 from etcd_dr.config.connections import EtcdSection, suggest_ipv6_brackets
 from etcd_dr.domain.members.observation import Certificate, CertificateRole
-from etcd_dr.domain.pods.clients import print_key_command
 from etcd_dr.domain.text import as_utf8, join_host_port
 from etcd_dr.errors import ConfigError, EtcdError
 from etcd_dr.hints import ShellCommand, hint
@@ -108,6 +107,11 @@ class InMemoryFile(PosixPath):
     """An in-memory file whose content comes from a Secret, a ConfigMap or a file on a node (`NODE:PATH`)."""
 
     body: bytes
+
+    @property
+    def print_command(self) -> str:
+        """The command that prints the content on this machine, or an empty string if the file is on a node."""
+        return ""
 
 
 class DeferredFile(InMemoryFile):
@@ -428,7 +432,7 @@ def _inspect_hint(path: Path) -> str:
 def openssl_hint(instruction: str, path: Path, arguments: str) -> str:
     file = str(path)
     if isinstance(path, InMemoryFile):
-        if command := print_key_command(file):
+        if command := path.print_command:
             return hint(f"{instruction}:", ShellCommand(f"{command} | openssl {arguments}"))
         node, _, file = file.partition(":")
         instruction += f" on {node}"

@@ -267,9 +267,8 @@ class Invocation:
             return target.replace(etcd=None, etcd_error=error)
         return target
 
-    def use_talosconfig(self, path: Path) -> Target:
-        """Continue as if the user had specified `--talosconfig`, and return the new target."""
-        self.options.talosconfig = str(path)
+    def reload_target(self) -> Target:
+        """Resolve the target again after a change to `options`, and return it."""
         self._cache.target = None
         return self.configured_target()
 
@@ -283,9 +282,7 @@ class Invocation:
         return self.target() if target.describes_cluster or target.ssh_nodes else target
 
     def can_detect(self, target: Target, *, needs_nodes: bool) -> bool:
-        if target.talos is not None or target.external_backups is not None or target.server is not None:
-            return False
-        if target.control_plane is not None:
+        if target.has_node_access or target.external_backups is not None or target.server is not None:
             return False
         if target.ssh_nodes:
             return True

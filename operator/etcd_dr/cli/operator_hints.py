@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from etcd_dr.cli.hint_completion import HintCompleter
+from etcd_dr.cli.platforms import load_cli
 from etcd_dr.config.store_location import location_of
 from etcd_dr.config.stores.bucket import BucketSection
 from etcd_dr.config.stores.section import StoreSection
@@ -44,7 +45,7 @@ _INLINE_COMMAND = re.compile(r"(?<=[Rr]un `)etcd-dr [^`]+(?=`)")
 
 
 @dataclass(frozen=True, slots=True)
-class _OperatorLocation:
+class OperatorLocation:
     """`deployment` is empty unless the operator runs in a pod of the chart."""
 
     config_file: Path | None
@@ -52,6 +53,25 @@ class _OperatorLocation:
 
     def path_for_reader(self, path: Path) -> Path:
         return _PLACEHOLDER_DIRECTORY / path.name if self.deployment else path
+
+
+class PlatformCommandOptions:
+    """The global options with which the reader of a hint reaches a cluster, keyed as in `GlobalOptions`.
+
+    A platform that has its own options implements this class in its `operator_hints` module.
+    """
+
+    def cluster_options(self, target: Target, location: OperatorLocation) -> dict[str, Any]:
+        """Return the options that select the members and the nodes from any machine, if the platform has any."""
+        return {}
+
+    def credential_options(self, location: OperatorLocation) -> dict[str, Any]:
+        """Return the options that the reader needs even with the operator's configuration."""
+        return {}
+
+    def can_run_in_pod(self, command: str) -> bool:
+        """Return whether the credentials of the operator's pod are sufficient for one of the operator's commands."""
+        return True
 
 
 class OperatorHints:
@@ -66,7 +86,7 @@ class OperatorHints:
         is_pod_reachable: Callable[[str], bool] = lambda _cluster: True,
     ) -> None:
         self._targets = {target.effective_name: target for target in targets}
-        self._location = _OperatorLocation(
+        self._location = OperatorLocation(
             config_file and config_file.absolute(), environment.get(DEPLOYMENT_VARIABLE, "")
         )
         self._is_pod_reachable = is_pod_reachable
@@ -95,7 +115,7 @@ class OperatorHints:
         is_in_pod = bool(self._location.deployment)
         if not is_in_pod:
             place = "in a root shell on the operator's machine"
-        elif target.talos is not None or "statefulset" in options:
+        elif options.keys() & _platform_options(target.access_platform).cluster_options(target, self._location):
             place = "on a machine that can reach the cluster"
         else:
             place = "in a root shell on a control-plane node"
@@ -118,20 +138,23 @@ class OperatorHints:
             return HintCompleter(_reader_options(target, location)).complete_command(command)
         if not location.deployment:
             return HintCompleter({"config": location.config_file, "cluster": cluster}).complete_command(command)
-        # The pod's Talos role cannot read the machine configurations, which a snapshot should include.
-        needs_admin = target.talos is not None and command.startswith("etcd-dr snapshot save")
-        if needs_admin or _RESCUE_OPTION.search(command) or not self._is_pod_reachable(cluster):
+        can_run_in_pod = _platform_options(target.access_platform).can_run_in_pod(command)
+        if not can_run_in_pod or _RESCUE_OPTION.search(command) or not self._is_pod_reachable(cluster):
             return HintCompleter(_writer_options(command, target, location)).complete_command(command)
         namespace, _, name = location.deployment.partition("/")
         kubectl = shlex.join(["kubectl", "-n", namespace, "exec", "-it", f"deployment/{name}", "--"])
         return f"{kubectl} {HintCompleter({'cluster': cluster}).complete_command(command)}"
 
 
-def _reader_options(target: Target, location: _OperatorLocation, *, needs_settings: bool = False) -> dict[str, Any]:
+def _platform_options(platform: str) -> PlatformCommandOptions:
+    return load_cli(platform, "operator_hints", PlatformCommandOptions)
+
+
+def _reader_options(target: Target, location: OperatorLocation, *, needs_settings: bool = False) -> dict[str, Any]:
     """Return the global options that replace the operator's configuration, keyed as in `GlobalOptions`."""
     options: dict[str, Any] = {"cluster": target.effective_name}
     config_file = _PLACEHOLDER_DIRECTORY / "values.yaml" if location.deployment else location.config_file
-    if config_file is not None and (needs_settings or _needs_configuration(target)):
+    if config_file is not None and (needs_settings or _needs_configuration(target, location)):
         options["config"] = config_file
     else:
         options["store"] = _store_url(target.require_store(), location)
@@ -142,43 +165,30 @@ def _reader_options(target: Target, location: _OperatorLocation, *, needs_settin
                 *(Signer.parse(line).key for line in target.trust.signers),
                 *map(location.path_for_reader, target.trust.signers_files),
             ]
-    if target.talos is not None and location.deployment:
-        options["talosconfig"] = _PLACEHOLDER_DIRECTORY / "talosconfig"
+    options |= _platform_options(target.access_platform).credential_options(location)
     if target.encryption.enabled:
         identities = list(map(location.path_for_reader, target.encryption.identity_files))
         options["identity"] = identities or [_PLACEHOLDER_DIRECTORY / "etcd-dr.key"]
     return options
 
 
-def _needs_configuration(target: Target) -> bool:
-    has_node_settings = target.control_plane is not None and target.control_plane.active_pods is None
+def _needs_configuration(target: Target, location: OperatorLocation) -> bool:
+    node_options = _platform_options(target.control_platform).cluster_options(target, location)
+    has_node_settings = target.control_plane is not None and not node_options
     has_login = target.etcd is not None and target.etcd.username is not None
     return bool(target.copies) or target.external_backups is not None or has_node_settings or has_login
 
 
-def _member_options(target: Target, location: _OperatorLocation) -> dict[str, Any]:
-    pods = target.control_plane.active_pods if target.control_plane is not None else None
-    if pods is not None:
-        kubeconfig = None if location.deployment else pods.kubeconfig
-        return {
-            "statefulset": pods.statefulset,
-            "pods_kubeconfig": kubeconfig,
-            "pods_context": kubeconfig and pods.context,
-        }
-    if (talos := target.talos) is not None:
-        context = None if location.deployment else talos.context
-        return {
-            "talosconfig": talos.config_file,
-            "talos_context": context,
-            "talos_nodes": ",".join(talos.nodes) or None,
-        }
+def _member_options(target: Target, location: OperatorLocation) -> dict[str, Any]:
+    if options := _platform_options(target.access_platform).cluster_options(target, location):
+        return options
     etcd = target.etcd
     if etcd is None or etcd.kubeadm or location.deployment:
         return {}  # On a node, etcd-dr detects the members and a client certificate.
     return {"endpoints": ",".join(etcd.endpoints), "cacert": etcd.cacert, "cert": etcd.cert, "key": etcd.key}
 
 
-def _writer_options(command: str, target: Target, location: _OperatorLocation) -> dict[str, Any]:
+def _writer_options(command: str, target: Target, location: OperatorLocation) -> dict[str, Any]:
     """Return the global options that run one of the operator's commands outside its pod."""
     is_portable = _PORTABLE_COMMAND.match(command) and not _CONFIGURED_STORE_OPTION.search(command)
     options = _reader_options(target, location, needs_settings=not is_portable)
@@ -191,7 +201,7 @@ def _writer_options(command: str, target: Target, location: _OperatorLocation) -
     return options
 
 
-def _store_url(section: StoreSection, location: _OperatorLocation) -> str:
+def _store_url(section: StoreSection, location: OperatorLocation) -> str:
     """Return the store's URL with all of its settings, except for those that select the operator's credentials."""
     url = location_of(section).url
     settings = section.settings

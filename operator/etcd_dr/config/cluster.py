@@ -548,6 +548,15 @@ class ClusterSection(Section):
     def pods(self) -> PodsSection | None:
         return self.control_plane.active_pods if self.control_plane is not None else None
 
+    def describe_connection(self) -> str:
+        if self.etcd is not None and self.etcd.endpoints:
+            return ", ".join(self.etcd.endpoints)
+        if self.etcd is not None and self.etcd.kubeadm:
+            return "the members of this kubeadm node's cluster"
+        if self.pods is not None:
+            return f"the pods of StatefulSet {self.pods.statefulset}"
+        return "the Talos machine API" if self.talos is not None else "no endpoints (the members are not monitored)"
+
     @model_validator(mode="after")
     def _check_sections(self) -> Self:
         if self.pods is not None and self.talos is not None:

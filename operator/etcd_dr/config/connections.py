@@ -13,6 +13,7 @@ from pydantic import Field, field_validator, model_validator
 from etcd_dr.config.durations import PositiveDuration
 from etcd_dr.config.fields import CorrectableValue, FilePath, KeyFilePath, Section
 from etcd_dr.domain.nodes.platforms import ConfigurablePlatform
+from etcd_dr.errors import ConfigError
 
 _UNIT_NAME = r"^[A-Za-z0-9:_.@\\][A-Za-z0-9:_.@\\-]*$"
 
@@ -324,3 +325,8 @@ class ControlPlaneSection(Section):
     @property
     def active_pods(self) -> PodsSection | None:
         return self.pods if self.platform == "pods" else None
+
+    def require_pods(self) -> PodsSection:
+        if self.pods is None:
+            raise ConfigError("this configuration section is required", subject="control_plane.pods")
+        return self.pods

@@ -232,6 +232,12 @@ class Target:
         return self.control_plane.platform if self.control_plane is not None else self.access_platform
 
     @property
+    def observed_platform(self) -> str:
+        """The platform that health checks query. They read a StatefulSet whenever `control_plane.pods` is set."""
+        has_statefulset = self.control_plane is not None and self.control_plane.pods is not None
+        return "pods" if has_statefulset else self.access_platform
+
+    @property
     def hint_platform(self) -> str:
         """The platform for advice, which `etcd.kubeadm` implies even without node access, as in the Helm chart."""
         is_kubeadm = self.etcd is not None and self.etcd.kubeadm

@@ -15,10 +15,9 @@ from urllib.parse import urlsplit
 
 from etcd_dr.adapters.connections import Endpoint, TunneledEtcd, parse_endpoint
 from etcd_dr.adapters.nodes.client_certificate import ClientTls, read_client_tls
-from etcd_dr.adapters.nodes.detection import detect_setup
 from etcd_dr.adapters.nodes.shell import NodeSession, Shell, SshShell
 from etcd_dr.adapters.nodes.ssh_tunnel import SshTunnel, allows_forwarding, try_direct_connection
-from etcd_dr.adapters.nodes.this_host import is_container, open_shell
+from etcd_dr.adapters.nodes.this_host import open_shell
 from etcd_dr.boltdb.single_pages import PeekFailed
 from etcd_dr.concurrency import run_all
 from etcd_dr.config.connections import (
@@ -27,14 +26,13 @@ from etcd_dr.config.connections import (
     LocalNodeSection,
     NodeSection,
     SshSection,
-    StaticPodSection,
-    SystemdSection,
 )
 from etcd_dr.config.target import Target
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.members.urls import is_loopback, url_host_port
 from etcd_dr.domain.nodes.discovery import (
     CLIENT_PORT,
+    DetectionRequest,
     DiscoveredNode,
     NodeSetup,
     node_name,
@@ -45,7 +43,7 @@ from etcd_dr.domain.text import join_host_port
 from etcd_dr.errors import ConfigError, EtcdError, Failure, MemberUnreachable, NodeError
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.members import connect_etcd
-from etcd_dr.wiring.platforms import open_nodes
+from etcd_dr.wiring.platforms import detect_setup, node_wiring, open_nodes
 from etcd_dr.workflows.nodes.discover import NodeDiscoveryResult
 
 WithEndpoints = Callable[[Sequence[str]], Target]
@@ -96,21 +94,21 @@ class ClusterDetector:
         node = self.inspect(DiscoveredNode("local", "localhost", is_local=True))
         if node.is_uncertain:
             self.uncertain_local_node = replace(node, name="this host")
-        if node.setup is None or (node.setup.platform == "static-pod" and is_container()):
+        if node.setup is None or not node_wiring(node.setup.platform).can_be_this_host():
             return None
         launch = node.setup.launch
         address = next(iter(routable_hosts((*launch.client_urls, *launch.peer_urls))), node.address)
         return replace(node, name=node_name(launch.member_name), address=address)
 
     def inspect(self, node: DiscoveredNode) -> DiscoveredNode:
+        request = DetectionRequest(
+            cluster_urls=lambda: self._configured_endpoints or (self._stored_urls or tuple)(),
+            is_for_recovery=self._stored_urls is not None,
+            host="" if node.is_local else node.address.rpartition("@")[2],
+            is_new=node.is_new,
+        )
         try:
-            setup = detect_setup(
-                self._start_session(node),
-                cluster_urls=lambda: self._configured_endpoints or (self._stored_urls or tuple)(),
-                is_for_recovery=self._stored_urls is not None,
-                host="" if node.is_local else node.address.rpartition("@")[2],
-                is_new=node.is_new,
-            )
+            setup = detect_setup(self._start_session(node), request)
         except NodeError as error:
             return replace(node, error=error)
         return node.with_setup(setup) if isinstance(setup, NodeSetup) else replace(node, server=setup)
@@ -247,25 +245,15 @@ class ClusterDetector:
         setups = {node.name: node.setup for node in nodes if node.setup is not None}
         # A blank machine that has kubeadm does not make this a kubeadm cluster.
         setups = {name: setup for name, setup in setups.items() if not setup.is_planned} or setups
-        # Unit names can differ, as with the instances of a template.
-        if len({"" if setup.platform == "systemd" else setup.location for setup in setups.values()}) > 1:
+        setup = next(iter(setups.values()))
+        if not all(map(setup.is_compatible_with, setups.values())):
             differences = "; ".join(f"{name} runs etcd as {setup.description}" for name, setup in setups.items())
             raise ConfigError(
                 f"the nodes do not all run etcd in the same way: {differences}",
                 next_step="Use --ssh-node ADDRESS to select nodes with the same etcd deployment type.",
             )
-        setup = next(iter(setups.values()))
         section = ControlPlaneSection(platform=setup.platform, nodes=tuple(map(_section_of, nodes)), ssh=self._ssh)
-        if setup.platform == "systemd":
-            if setup.manifests_dir not in ("", section.static_pod.manifests_dir):
-                section = section.model_copy(update={"static_pod": StaticPodSection(manifests_dir=setup.manifests_dir)})
-            units = {name: other.location for name, other in setups.items() if other.location != setup.location}
-            with_units = tuple(
-                node.model_copy(update={"unit": units[node.name]}) if node.name in units else node
-                for node in section.nodes
-            )
-            return section.model_copy(update={"nodes": with_units, "systemd": SystemdSection(unit=setup.location)})
-        return section.model_copy(update={"static_pod": StaticPodSection(manifests_dir=setup.location)})
+        return node_wiring(setup.platform).with_detected_settings(section, setups)
 
     def _start_session(self, node: DiscoveredNode) -> NodeSession:
         return NodeSession.start(self._shell(node), deadline=_NODE_SECONDS)

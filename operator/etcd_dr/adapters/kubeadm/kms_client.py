@@ -91,5 +91,5 @@ class _SocketTunnel:
 
         with connection, suppress(EtcdDrError, OSError):  # The gRPC call reports the closed connection.
             self._session.run(
-                f'{load_script("socket_relay")}relay "$1"\n', self._path, feed=feed, write=connection.sendall
+                f'{load_script(__file__, "socket_relay")}relay "$1"\n', self._path, feed=feed, write=connection.sendall
             )

@@ -18,7 +18,7 @@ from etcd_dr.domain.text import collapse_whitespace, escape_unprintable
 from etcd_dr.errors import NodeFault, ToolMissing
 from etcd_dr.ports.kubeadm import MachineFile, PluginTrial
 
-_RELAY = load_script("socket_relay")
+_RELAY = load_script(__file__, "socket_relay")
 _CONNECT = f'{_RELAY}relay "$1" < /dev/null 2> /dev/null || exit {EXIT_CONFLICT}\n'
 # After a reboot, only the files remain. Arguments: DIRECTORY NAME CRI_ENDPOINT.
 _STOP_POD = """\
@@ -70,7 +70,7 @@ def _start_pod(session: NodeSession, socket: str, trial: PluginTrial) -> None:
     own_files = {
         "pod.json": trial.pod.manifest,
         "kubelet.yaml": yaml.safe_dump(_KUBELET_CONFIG).encode(),
-        "cleanup.sh": load_script("remove_kms_pod").encode(),
+        "cleanup.sh": load_script(__file__, "remove_kms_pod").encode(),
         "directories": "".join(f"{path}\n" for path in trial.pod.directories).encode(),
     }
     archive = pack_files(
@@ -79,7 +79,7 @@ def _start_pod(session: NodeSession, socket: str, trial: PluginTrial) -> None:
     )
     flags = [f"--{name}={value}" for name, value in trial.kubelet.kubelet_flags.items() if "image-credential" in name]
     arguments = (TRIAL_DIRECTORY, TRIAL_NAMESPACE, socket, trial.kubelet.cri_socket or _DEFAULT_RUNTIME, *flags)
-    result = session.run(_RELAY + load_script("start_kms_pod"), *arguments, feed=lambda write: write(archive))
+    result = session.run(_RELAY + load_script(__file__, "start_kms_pod"), *arguments, feed=lambda write: write(archive))
     if not _has_succeeded(result, session):
         reason = collapse_whitespace(result.output.decode(errors="replace").replace("\\", ""))
         raise session.fault(f"its static pod does not start: {escape_unprintable(reason)[:400]}")

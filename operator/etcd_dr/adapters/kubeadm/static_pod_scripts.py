@@ -33,11 +33,11 @@ done
 FIND_MANIFESTS = f"manifests=$1 beside=$2\nshift 2\n{_FIND_MANIFESTS}"
 """A script that locates and prints manifests. Arguments: MANIFESTS_DIR PARENT_DIR FILE..."""
 
-FIND_MISPLACED_MANIFESTS = load_script("misplaced_manifests")
-INSTALLATION = load_script("installation")
-KUBEADM_CREDENTIALS = load_script("kubeadm_credentials")
-MOVE_FILES = load_script("move_files")
-RENEW_CERTIFICATE = load_script("renew_certificate")
+FIND_MISPLACED_MANIFESTS = load_script(__file__, "misplaced_manifests")
+INSTALLATION = load_script(__file__, "installation")
+KUBEADM_CREDENTIALS = load_script(__file__, "kubeadm_credentials")
+MOVE_FILES = load_script(__file__, "move_files")
+RENEW_CERTIFICATE = load_script(__file__, "renew_certificate")
 
 # Moves the given manifests to the recovery directory. It first records whether each manifest was in place, and never
 # overwrites that record. Prints the recorded `yes` or `no` for each file.
@@ -186,7 +186,7 @@ asked kubelet systemctl show -p LoadState,ActiveState,Result,NRestarts -- "$3"
 for unit in containerd.service crio.service cri-docker.service; do
   asked "runtime:$unit" systemctl show -p LoadState,ActiveState -- "$unit"
 done
-{load_script("api_server_errors")}section kubelet_log; journal "$3" "$2"
+{load_script(__file__, "api_server_errors")}section kubelet_log; journal "$3" "$2"
 if command -v crictl >/dev/null 2>&1; then
   asked containers crictl ps -a -o json
   section crictl_log; log_of_runtime "$1" "$2"

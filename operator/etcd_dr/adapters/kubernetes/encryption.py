@@ -33,11 +33,10 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 from cryptography.hazmat.primitives.padding import PKCS7
 
 from etcd_dr.adapters.local_files import read_user_file
+from etcd_dr.domain.nodes.encryption import derive_encryption_config
 from etcd_dr.domain.nodes.kms import DataKeys, KmsProvider, KmsValue
 from etcd_dr.domain.objects.stored import StoredObject, read_object
 from etcd_dr.domain.snapshots.key_files import ENCRYPTED_PREFIXES, key_entries, kms_providers
-from etcd_dr.domain.talos import secrets as talos_secrets
-from etcd_dr.domain.talos.config_documents import SopsEncryptedError
 from etcd_dr.domain.yaml_loader import LimitedLoader, exceeded_limit, load_documents
 from etcd_dr.errors import ConfigError, DecryptionFailed, EtcdDrError
 from etcd_dr.hints import ShellCommand, hint
@@ -203,20 +202,13 @@ def parse_encryption_config(body: bytes, *, subject: str) -> tuple[ProviderKey, 
     """
     document = _parse_document(body, subject)
     if not isinstance(document, dict) or not isinstance(document.get("resources"), list):
-        document = _derive_from_talos_file(body, subject)
+        document = derive_encryption_config(body, subject)
+    if document is None:
+        raise _invalid_config_error(subject, "invalid EncryptionConfiguration: the resources list is missing")
     return tuple(
         ProviderKey(provider, str(key.get("name") or ""), _decode_secret(subject, provider, key))
         for provider, key in key_entries(document)
     )
-
-
-def _derive_from_talos_file(body: bytes, subject: str) -> Mapping[str, Any]:
-    try:
-        return talos_secrets.read_encryption_config(body)
-    except SopsEncryptedError as error:
-        raise ConfigError(str(error), subject=subject, next_step="Decrypt the file with `sops --decrypt`.") from None
-    except ValueError:
-        raise _invalid_config_error(subject, "invalid EncryptionConfiguration: the resources list is missing") from None
 
 
 def _parse_document(body: bytes, subject: str) -> Any:

@@ -77,7 +77,7 @@ for name in "$@"; do
 done
 """
 
-_INSPECT_TLS_FILES = load_script("tls_files")
+_INSPECT_TLS_FILES = load_script(__file__, "tls_files")
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,7 +37,7 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.control_plane import CheckableNode, FencingNode
 
-_UNMET_NEEDS = load_script("unmet_needs")
+_UNMET_NEEDS = load_script(__file__, "unmet_needs")
 
 
 class EtcdService(ABC):

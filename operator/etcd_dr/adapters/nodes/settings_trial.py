@@ -21,7 +21,7 @@ from etcd_dr.domain.nodes.etcd import SettingsTrial
 from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.errors import NodeFault
 
-_TRY_ETCD = load_script("try_etcd")
+_TRY_ETCD = load_script(__file__, "try_etcd")
 _SCRATCH_PREFIX = "/tmp/etcd-dr-trial-"  # noqa: S108 - the script fails if the directory exists
 _PEER_URL = "http://127.0.0.1:1"
 _ANY_PORT = "http://127.0.0.1:0"

@@ -35,6 +35,7 @@ from etcd_dr.config.connections import ControlPlaneSection, PodsSection
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig, parse_flags, raise_if_forces_new_cluster
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.pods.probes import member_liveness_seconds
+from etcd_dr.domain.pods.reports import with_statefulset
 from etcd_dr.domain.pods.statefulset import (
     Document,
     EtcdCommand,
@@ -46,7 +47,6 @@ from etcd_dr.domain.pods.statefulset import (
 )
 from etcd_dr.errors import (
     ApiDenied,
-    ConfigError,
     Failure,
     KubernetesError,
     NodeError,
@@ -63,9 +63,8 @@ _OMITTED_LOG_LINES = re.compile("rejected connection|recognized .*environment va
 
 
 def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> StatefulSetControlPlane:
-    if section.pods is None:
-        raise ConfigError("this configuration section is required", subject="control_plane.pods")
-    return StatefulSetControlPlane(open_statefulset(section.pods), section.pods, cancellation)
+    pods = section.require_pods()
+    return StatefulSetControlPlane(open_statefulset(pods), pods, cancellation)
 
 
 class StatefulSetControlPlane(SchedulingBlocker):
@@ -299,12 +298,12 @@ class PodService(EtcdService):
 
     def _inspect(self, report: NodeReport, probe: NodeProbe) -> NodeReport:
         statefulset = self.report.statefulset
-        report = replace(
-            report, hostname=self._name, pods=self.report, is_running=self.is_running(), log_tail=self.log()
-        )
+        report = replace(report, hostname=self._name, is_running=self.is_running(), log_tail=self.log())
+        owners = find_owners(self._pods.api, self.report) if statefulset is not None else ()
+        report = with_statefulset(report, self.report, owners)
         if statefulset is None:
             return replace(report, unknown_reason=f"StatefulSet {self.report} does not exist")
-        report = replace(report, etcd_version=statefulset.etcd_version, owners=find_owners(self._pods.api, self.report))
+        report = replace(report, etcd_version=statefulset.etcd_version)
         try:
             settings, launch = self._read_settings()
             report = with_setup(report, settings, launch)

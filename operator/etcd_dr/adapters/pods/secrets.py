@@ -20,10 +20,18 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from etcd_dr.adapters.connections import InMemoryFile, parse_extensions
 from etcd_dr.adapters.pods.statefulset import StatefulSetApi
-from etcd_dr.domain.pods.clients import PodEtcd, ResourceKeyRef, mounted_resources
+from etcd_dr.domain.pods.clients import PodEtcd, ResourceKeyRef, mounted_resources, print_key_command
 from etcd_dr.errors import ApiDenied
 
 _PARSE_ERRORS = (ValueError, TypeError, UnsupportedAlgorithm)
+
+
+class ResourceKeyFile(InMemoryFile):
+    """The value of a key in a Secret or a ConfigMap."""
+
+    @property
+    def print_command(self) -> str:
+        return print_key_command(str(self))
 
 
 class CredentialFinder:
@@ -137,7 +145,7 @@ class CredentialFinder:
 
 
 def _in_memory_file(name: str, body: bytes) -> InMemoryFile:
-    file = InMemoryFile(name)
+    file = ResourceKeyFile(name)
     file.body = body
     return file
 

@@ -112,7 +112,7 @@ class DatabaseResolver:
 
     def _has_members(self) -> bool:
         target = self._invocation.target()
-        return target.etcd is not None or target.talos is not None
+        return target.has_members
 
     def open_database(self) -> AbstractContextManager[OpenDatabase]:
         reject_combination({"--from": self._from, "--at": self._at})

@@ -11,7 +11,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from etcd_dr.cli.cluster_access import open_selected_store, resolve_cluster_name
+from etcd_dr.cli.default_cluster import DefaultCluster, DefaultClusterMissing
 from etcd_dr.cli.invocation import Invocation
+from etcd_dr.config.connections import TalosSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.text import escape_unprintable
@@ -19,6 +21,25 @@ from etcd_dr.errors import ConfigError, ManifestInvalid, StoreError, UsageError
 from etcd_dr.wiring.stores import layout_of
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.markers import read_combined_marker
+
+
+class TalosctlDefaultCluster(DefaultCluster):
+    def find_members(self, invocation: Invocation, target: Target) -> Target | None:
+        return find_default_target(invocation, target)
+
+    def find_nodes(self, invocation: Invocation, target: Target) -> Target:
+        # Imported here so that the other commands do not load yaml and cryptography.
+        from etcd_dr.adapters.talos.talosconfig import find_talosconfig, read_talosconfig
+
+        try:
+            path = find_talosconfig(invocation.environment)
+        except ConfigError as error:
+            raise DefaultClusterMissing(error.message) from error
+        invocation.note(f"note: using {describe_context(read_talosconfig(path).name, path)}")
+        return target.replace(talos=TalosSection())
+
+
+IMPLEMENTATION = TalosctlDefaultCluster()
 
 
 def find_default_target(invocation: Invocation, target: Target, *, needs_admin: bool = False) -> Target | None:
@@ -43,7 +64,8 @@ def find_default_target(invocation: Invocation, target: Target, *, needs_admin: 
         invocation.note(f"note: ignoring {name}, because the store does not list its cluster")
         return None
     invocation.note(f"note: using {name}")
-    return invocation.use_talosconfig(path)
+    invocation.options.talosconfig = str(path)
+    return invocation.reload_target()
 
 
 def describe_context(name: str, path: Path) -> str:

@@ -8,15 +8,17 @@ username, a port or an ssh option.
 from __future__ import annotations
 
 import re
+from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Final, Literal, Protocol
+from typing import ClassVar, Final, Protocol
 
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.members.urls import is_loopback, url_host_port
 from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.nodes.etcd import LaunchConfig
+from etcd_dr.domain.nodes.platforms import ConfigurablePlatform
 from etcd_dr.errors import Failure, NodeError
 
 _HOST_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,252}|[0-9a-f]*:[0-9a-f:.]+", re.ASCII)
@@ -54,26 +56,43 @@ class NodeClientFiles:
 
 
 @dataclass(frozen=True, slots=True)
-class NodeSetup:
-    """A description of how etcd is set up on one node.
+class DetectionRequest:
+    """The facts that are known about a node before its setup is detected."""
 
-    `location` is the static pod directory or the name of the systemd unit. `client_files` lists the TLS files that a
-    client could use, in order of preference. `is_planned` is true if the node has no etcd yet, and kubeadm would set
-    it up in this way.
+    cluster_urls: Callable[[], Collection[str]]
+    """Returns URLs of the cluster, which select its member if the node can run several."""
+    is_for_recovery: bool
+    host: str
+    """The address at which the node was reached. It is empty for this machine."""
+    is_new: bool
+    """Whether the user specified the node with `--new-node`."""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeSetup(ABC):
+    """A description of how etcd is set up on one node. Each platform that can be detected has a subclass.
+
+    `location` identifies etcd's definition on the node. `client_files` lists the TLS files that a client could use, in
+    order of preference. `is_planned` is true if the node has no etcd yet, and a recovery would set it up in this way.
     """
 
-    platform: Literal["static-pod", "systemd"]
+    platform: ClassVar[ConfigurablePlatform]
     location: str
     launch: LaunchConfig
     client_files: tuple[NodeClientFiles, ...] = ()
     encryption_config: str = ""
     is_planned: bool = False
     manifests_dir: str = ""
-    """The kubelet's static pod directory, if `location` is a unit."""
+    """The kubelet's static pod directory, if it is not the `location`."""
 
     @property
+    @abstractmethod
     def description(self) -> str:
-        return f"a static pod in {self.location}" if self.platform == "static-pod" else f"systemd unit {self.location}"
+        """The noun phrase that completes "runs etcd as"."""
+
+    def is_compatible_with(self, other: NodeSetup) -> bool:
+        """Return whether one `control_plane` section can describe both nodes."""
+        return self.platform == other.platform and self.location == other.location
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""TODO."""
+"""The locations of systemd unit files, and the pattern that finds a reference to etcd in them."""
 
 from __future__ import annotations
 

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from etcd_dr.adapters.kubeadm.static_pod import open_nodes
-from etcd_dr.config.connections import ControlPlaneSection
+from etcd_dr.adapters.nodes.this_host import is_container
+from etcd_dr.config.connections import ControlPlaneSection, StaticPodSection
+from etcd_dr.domain.nodes.discovery import NodeSetup
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.wiring.platforms import NodeWiring
@@ -12,6 +16,15 @@ from etcd_dr.wiring.platforms import NodeWiring
 class KubeadmNodeWiring(NodeWiring):
     def open_nodes(self, section: ControlPlaneSection, cancellation: Cancellation) -> ControlPlane:
         return open_nodes(section, cancellation)
+
+    def with_detected_settings(
+        self, section: ControlPlaneSection, setups: Mapping[str, NodeSetup]
+    ) -> ControlPlaneSection:
+        setup = next(iter(setups.values()))
+        return section.model_copy(update={"static_pod": StaticPodSection(manifests_dir=setup.location)})
+
+    def can_be_this_host(self) -> bool:
+        return not is_container()  # A container can mount the node's manifests, but it cannot control the node.
 
 
 IMPLEMENTATION = KubeadmNodeWiring()

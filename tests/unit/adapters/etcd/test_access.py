@@ -19,6 +19,7 @@ from etcd_dr.adapters.connections import (
 )
 from etcd_dr.adapters.etcd.login import ConfiguredLogin
 from etcd_dr.adapters.local_cluster.certificates import TlsFiles
+from etcd_dr.adapters.pods.secrets import ResourceKeyFile
 from etcd_dr.domain.auth_users import BCRYPT_HASH_BYTES
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import hint_commands
@@ -246,7 +247,7 @@ def test_reports_a_user_without_a_password_file() -> None:
         (Path("/pki/my ca.crt"), "Inspect the file:", "openssl x509 -in '/pki/my ca.crt'"),
         (InMemoryFile("cp1:/pki/ca.crt"), "Inspect the file on cp1:", "openssl x509 -in /pki/ca.crt"),
         (
-            InMemoryFile("secret/shop/tls[ca]"),
+            ResourceKeyFile("secret/shop/tls[ca]"),
             "Inspect the file:",
             "kubectl -n shop get secret tls -o 'jsonpath={.data.ca}' | base64 -d | openssl x509",
         ),

@@ -7,6 +7,7 @@ import pytest
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, NodeSetup
 from etcd_dr.domain.nodes.etcd import LaunchConfig
+from etcd_dr.domain.systemd.node_setup import UnitSetup
 from etcd_dr.errors import Cancelled, ConfigError, NodeUnreachable
 from etcd_dr.workflows.nodes.discover import discover_for_recovery, discover_from_this_host, inspect_specified_nodes
 
@@ -21,9 +22,7 @@ def members(numbers: list[int]) -> list[Member]:
 
 def setup_of(number: int) -> NodeSetup:
     etcd = member(number)
-    return NodeSetup(
-        "systemd", "etcd.service", LaunchConfig(etcd.name, "/var/lib/etcd", etcd.peer_urls, etcd.client_urls)
-    )
+    return UnitSetup("etcd.service", LaunchConfig(etcd.name, "/var/lib/etcd", etcd.peer_urls, etcd.client_urls))
 
 
 def number_of(node: DiscoveredNode) -> int:
