@@ -9,7 +9,7 @@ from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen, draw, table
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
-from etcd_dr.cli.talos.default_talosconfig import find_default_target
+from etcd_dr.cli.talos.default_cluster import find_default_target
 from etcd_dr.config.target import Target
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.talos.steps import TalosApplyConfig

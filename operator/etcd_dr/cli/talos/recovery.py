@@ -12,7 +12,7 @@ from etcd_dr.cli.output import PageElement, Screen, draw, table
 from etcd_dr.cli.recovery.platform import RecoveryCli
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
-from etcd_dr.cli.talos.default_talosconfig import find_default_target
+from etcd_dr.cli.talos.default_cluster import find_default_target
 from etcd_dr.config.node_flags import parse_nodes
 from etcd_dr.config.target import Target
 from etcd_dr.domain.recovery.assessment import QuorumStatus
