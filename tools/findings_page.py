@@ -12,13 +12,13 @@ from collections.abc import Iterable
 from etcd_dr.adapters.manual import Manual
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation
-from etcd_dr.domain.health.doctor import LEGACY_CODES
 from etcd_dr.domain.health.findings.evaluation import RULES, finding_codes
 from etcd_dr.domain.health.findings.rule import FindingCode
 from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.health.upgrade_facts import UpgradeFacts
 from etcd_dr.domain.nodes.bundled_etcd import release_rows
 from etcd_dr.domain.readiness.verdict import IGNORED_CODES
+from etcd_dr.domain.talos.findings.legacy_codes import LEGACY_CODES
 from etcd_dr.domain.talos.observation import TalosObservation
 
 from .reference import MANUAL, REFERENCE, rebase_links

@@ -9,8 +9,9 @@ from etcd_dr.documents.common import FindingDocument
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.control_plane import HostsObservation
-from etcd_dr.domain.health.doctor import DoctorReport, legacy_code_for
+from etcd_dr.domain.health.doctor import DoctorReport
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.talos.findings.legacy_codes import legacy_code_for
 from etcd_dr.domain.talos.node_state import TalosReport
 from etcd_dr.domain.talos.observation import TalosObservation
 

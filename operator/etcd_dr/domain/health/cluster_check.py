@@ -6,13 +6,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime
 from functools import cached_property
+from typing import Any
 
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
 from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, Observation, ProbeResult
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, evaluate_quorum
 from etcd_dr.domain.nodes.platforms import Platform, get_platform
-from etcd_dr.domain.pods.statefulset import StatefulSetReport
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.thresholds import Thresholds
 
@@ -32,7 +32,8 @@ class ClusterCheck:
     thresholds: Thresholds = field(default_factory=Thresholds)
     snapshots: SnapshotFacts | None = None
     platform: str = ""
-    pods: ProbeResult[StatefulSetReport] = NOT_PROBED
+    platform_state: ProbeResult[Any] = NOT_PROBED
+    """State that only the platform's own rules interpret, such as a StatefulSet and its pods."""
 
     @cached_property
     def view(self) -> ClusterView:

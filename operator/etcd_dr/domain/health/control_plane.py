@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
@@ -10,36 +12,82 @@ from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.members.urls import url_host_port
-from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.nodes.platforms import Platform, get_platform
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.pods.statefulset import StatefulSetReport
+from etcd_dr.errors import Failure, MemberTimeout
 
 
 @dataclass(frozen=True, slots=True)
-class ControlPlaneObservation:
+class FailedProbe:
+    """An API query that failed during an inspection.
+
+    `host` is empty if the failure is not specific to one node, as with a missing role.
+    """
+
+    name: str
+    host: str
+    failure: Failure
+
+    def __str__(self) -> str:
+        return f"{self.name}{f' on {self.host}' if self.host else ''}: {self.failure.message}"
+
+    @property
+    def reason(self) -> str:
+        """The cause of the failure, without the API call name, so that similar failures can be grouped."""
+        if self.failure.needed_role:
+            return f"requires the role {self.failure.needed_role}"
+        return "the request timed out" if self.failure.code == MemberTimeout.code else self.failure.message
+
+
+@dataclass(frozen=True, slots=True)
+class ControlPlaneObservation(ABC):
     """The base class for observations of control-plane nodes.
 
     `snapshots` is None if the snapshot store was not queried, or if the cluster health check already reports on the
-    snapshots.
+    snapshots. `health` contains the findings of that check, and is empty if it did not run.
     """
 
     taken_at: datetime
+    platform: str
     snapshots: SnapshotFacts | None = field(default=None, kw_only=True)
+    health: tuple[Finding, ...] = field(default=(), kw_only=True)
+
+    @property
+    @abstractmethod
+    def control_planes(self) -> Sequence[object]:
+        """The reports of the control-plane nodes."""
+
+    @property
+    @abstractmethod
+    def reachable(self) -> Sequence[object]:
+        """The reports of the control-plane nodes that responded."""
+
+    @property
+    @abstractmethod
+    def has_quorum(self) -> bool | None:
+        """Whether the cluster has quorum, or None if unknown."""
+
+    @property
+    def failed_probes(self) -> tuple[FailedProbe, ...]:
+        """The probes that failed on reachable nodes and are not already explained by a finding."""
+        return ()
+
+    @abstractmethod
+    def find_node_name(self, client_url: str, member_name: str | None) -> str | None:
+        """Return the name under which the findings list a member's node, or None if no node matches."""
 
 
 @dataclass(frozen=True, slots=True)
 class HostsObservation(ControlPlaneObservation):
     """The results of inspecting each node through a shell, in configuration order.
 
-    `members`, `quorum` and `status health` come from the cluster health check and are empty if that check did not run.
+    `members` and `quorum` come from the cluster health check and are empty if that check did not run.
     `alarms` is None if no member returned the alarm list.
     """
 
-    platform: str
     nodes: tuple[NodeReport, ...]
     members: tuple[Member, ...] = ()
     quorum: Quorum | None = None
-    health: tuple[Finding, ...] = ()
     alarms: tuple[Alarm, ...] | None = None
 
     @property
@@ -56,19 +104,21 @@ class HostsObservation(ControlPlaneObservation):
         return None if verdict is QuorumVerdict.CANNOT_TELL else verdict.has_quorum
 
     @property
-    def pods(self) -> StatefulSetReport | None:
-        return next((node.pods for node in self.nodes if node.pods is not None), None)
+    def commands(self) -> Platform:
+        return get_platform(self.platform)
 
-    @property
-    def has_kubelet(self) -> bool:
-        return get_platform(self.platform).has_kubelet
+    def find_node_name(self, client_url: str, member_name: str | None) -> str | None:
+        address = url_host_port(client_url)
+        for node in self.nodes:
+            if node.etcd is None:
+                continue
+            urls = [*node.etcd.urls("advertise-client-urls"), *node.etcd.urls("listen-client-urls")]
+            if address in map(url_host_port, urls) or node.etcd.member_name == member_name:
+                return node.name
+        return None
 
     def show_settings_command(self, node: NodeReport) -> str:
-        if node.settings_file:
-            return f"cat {node.settings_file}"
-        if self.has_kubelet:
-            return f"cat {node.manifests_dir}/etcd.yaml"
-        return f"systemctl cat {node.unit.name if node.unit else 'etcd'}"
+        return f"cat {node.settings_file}" if node.settings_file else self.commands.show_service_command(node)
 
     def member_of(self, node: NodeReport) -> Member | None:
         stored_id = node.data.member_id if node.data is not None else None

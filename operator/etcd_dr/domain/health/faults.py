@@ -33,14 +33,13 @@ class FaultEvidence:
 class Fault:
     """The finding codes and message templates for one fault.
 
-    `doctor` prints `summary` and `next_step` (`talos_next_step` on Talos). Recovery commands print `evidence`, plus
+    `doctor` prints `summary` and `next_step`. Recovery commands print `evidence`, plus
     `manual_step` if there is no automatic fix. `manual_step` can use placeholders such as {platform.renew_all}.
     """
 
     codes: tuple[FindingCode, ...] = ()
     summary: str = ""
     next_step: str = ""
-    talos_next_step: str = ""
     evidence: str = ""
     manual_step: str = ""
 
@@ -64,7 +63,6 @@ FAULTS: Mapping[Cause, Fault] = {
         next_step=hint(
             "Remove the flag before etcd starts again on this node. To locate the flag, run:", ShellCommand("{show}")
         ),
-        talos_next_step=hint("Remove the flag before this node reboots:", ShellCommand("{edit}")),
         evidence="etcd is configured with --force-new-cluster ({place}), so its next start would remove all other "
         "members from the cluster",
         manual_step="Remove --force-new-cluster from {place}.",
@@ -160,11 +158,6 @@ FAULTS: Mapping[Cause, Fault] = {
             "member list:",
             ShellCommand("etcd-dr restore"),
         ),
-        talos_next_step=hint(
-            "Restore the node's previous address. If that is not possible, replace the member while the cluster has "
-            "quorum. If quorum is already lost, plan a recovery:",
-            ShellCommand("etcd-dr restore"),
-        ),
         evidence="the address of {node} has changed. The registered peer URL is {known}, but etcd is configured "
         "with {own}. Restore the previous address. Alternatively, if the cluster has quorum, {way_out}",
     ),
@@ -220,9 +213,9 @@ FAULTS: Mapping[Cause, Fault] = {
 }
 
 
-def describe_fault(cause: Cause, *, on_talos: bool = False, **facts: object) -> tuple[str, str]:
+def describe_fault(cause: Cause, **facts: object) -> tuple[str, str]:
     fault = FAULTS[cause]
-    return fault.summary.format(**facts), fill_hint(fault.talos_next_step if on_talos else fault.next_step, facts)
+    return fault.summary.format(**facts), fill_hint(fault.next_step, facts)
 
 
 def fault_evidence(cause: Cause, **facts: object) -> FaultEvidence:

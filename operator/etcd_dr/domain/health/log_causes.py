@@ -111,7 +111,6 @@ class LogCause(FindingCode):
     """A clause that completes the sentence "the etcd log shows that"."""
     next_step: str
     """A hint template. It can contain placeholders for node commands, such as {flags} and {df}."""
-    talos_next_step: str = ""
     applies_while_running: bool = False
     """Whether the problem can affect a running member.
 
@@ -447,9 +446,6 @@ CAUSES: tuple[LogCause, ...] = (
             "If the node's clock is correct, renew the certificates on every node. Follow the steps for your platform:",
             ShellCommand("etcd-dr docs runbooks/certificates"),
         ),
-        talos_next_step=hint(
-            "Talos renews these certificates automatically, so check the node's clock first:", ShellCommand("{time}")
-        ),
         applies_while_running=True,
         recovery_impact=RecoveryImpact(Cause.CERTIFICATE_EXPIRED),
     ),
@@ -464,12 +460,6 @@ CAUSES: tuple[LogCause, ...] = (
             "The address has changed, or the certificate never included it. Reissue the certificate with the correct "
             "names. Follow the steps for your platform:",
             ShellCommand("etcd-dr docs runbooks/certificates"),
-        ),
-        talos_next_step=hint(
-            "Talos reissues the certificates for the node's addresses at boot. Check the addresses:",
-            ShellCommand("{ports}"),
-            "Then reboot the node:",
-            ShellCommand("{reboot}"),
         ),
         applies_while_running=True,
         recovery_impact=_MISCONFIGURED,
@@ -486,11 +476,6 @@ CAUSES: tuple[LogCause, ...] = (
             "If the certificate's dates and names are correct, the nodes do not use the same CA. A CA was "
             "regenerated or copied from another cluster. Compare the certificates and the CA on every node:",
             ShellCommand("{certs}"),
-            ShellCommand("{ca}"),
-        ),
-        talos_next_step=hint(
-            "cluster.etcd.ca must be identical in the machine configuration of all control plane nodes. One node "
-            "has the secrets of another cluster. Compare the issuer on every node:",
             ShellCommand("{ca}"),
         ),
         applies_while_running=True,
@@ -559,11 +544,6 @@ CAUSES: tuple[LogCause, ...] = (
         next_step=hint(
             "A learner cannot vote. After the learner has caught up with the leader, promote it:",
             ShellCommand("etcd-dr restore"),
-        ),
-        talos_next_step=hint(
-            "Talos promotes learners automatically, but promotion requires quorum. Check which members are "
-            "unreachable:",
-            ShellCommand("etcd-dr members"),
         ),
         applies_while_running=True,
         repeated_within=None,

@@ -6,17 +6,48 @@ import shlex
 from collections.abc import Mapping
 from typing import ClassVar
 
+from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
 from etcd_dr.domain.members.observation import CertificateRole
 from etcd_dr.domain.nodes.platforms import RENEWAL_HINTS, Platform, new_node_command
+from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
 from etcd_dr.hints import ShellCommand, hint
 
 _KUBEADM_RENEWAL_COMMANDS: Mapping[str, str] = {
     "server": "kubeadm certs renew etcd-server",
     "peer": "kubeadm certs renew etcd-peer",
 }
+_ETCD_CERTIFICATE_NAMES: Mapping[str, str] = {
+    "cert-file": "etcd-server",
+    "peer-cert-file": "etcd-peer",
+    "etcd-certfile": "apiserver-etcd-client",
+}
+"""kubeadm's names for the certificates of connections to etcd, by the flag that refers to the file."""
+_RESTART_COMPONENTS = (
+    "crictl ps -q --name '^kube-(apiserver|controller-manager|scheduler)$' | xargs -r timeout 60 crictl stop"
+)
 
 
-class StaticPodPlatform(Platform):
+class KubeadmControlPlaneAdvice(Platform):
+    """The advice for a Kubernetes control plane that kubeadm has set up, however etcd is started."""
+
+    def restart_api_server_command(self, node: NodeReport) -> str:
+        is_static_pod = node.api_server is not None and node.api_server.is_static_pod
+        return StaticPodPlatform.restart_api_server if is_static_pod else self.restart_api_server
+
+    def renew_file_hint(self, node: NodeReport, certificate: HostCertificate) -> str:
+        if certificate.path == KUBELET_KUBECONFIG:
+            return hint("The kubelet does not start with an expired certificate.", RENEW_KUBELET_HINT)
+        if certificate.flag in _ETCD_CERTIFICATE_NAMES:
+            return super().renew_file_hint(node, certificate)
+        return hint(
+            "The Kubernetes control plane uses this certificate. kubeadm's certificates usually expire together, so "
+            "renew all of them, then restart the components:",
+            ShellCommand(node.command("kubeadm certs renew all")),
+            ShellCommand(node.command(_RESTART_COMPONENTS)),
+        )
+
+
+class StaticPodPlatform(KubeadmControlPlaneAdvice):
     """A platform that runs etcd as a static pod.
 
     Its etcdctl commands run in the etcd container and use kubeadm's certificates.
@@ -49,10 +80,24 @@ class StaticPodPlatform(Platform):
             "$(crictl ps -q --name '^kube-(apiserver|controller-manager|scheduler)$')"
         ),
     )
+    finish_upgrade_hint = hint("Run this command on one node at a time:", ShellCommand("kubeadm upgrade node"))
     _ETCDCTL = (
         "etcdctl --cacert=/etc/kubernetes/pki/etcd/ca.crt --cert=/etc/kubernetes/pki/etcd/server.crt "
         "--key=/etc/kubernetes/pki/etcd/server.key"
     )
+
+    def show_service_command(self, node: NodeReport) -> str:
+        return f"cat {node.manifests_dir}/etcd.yaml"
+
+    def restart_on_node_command(self, node: NodeReport) -> str:
+        if node.unit is None and node.is_running:
+            return "timeout 60 crictl stop $(crictl ps -q --name '^etcd$')"
+        return super().restart_on_node_command(node)
+
+    def renew_file_hint(self, node: NodeReport, certificate: HostCertificate) -> str:
+        if name := _ETCD_CERTIFICATE_NAMES.get(certificate.flag):
+            return hint("Renew the certificate:", ShellCommand(node.command(f"kubeadm certs renew {name}")))
+        return super().renew_file_hint(node, certificate)
 
     def etcdctl(self, endpoint: str, *arguments: str) -> str:
         return self.etcdctl_on_any_member(shlex.join([f"--endpoints={endpoint}", *arguments]))

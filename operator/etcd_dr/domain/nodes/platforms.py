@@ -21,6 +21,7 @@ from urllib.parse import urlsplit
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.observation import CertificateRole
 from etcd_dr.domain.nodes.bundled_etcd import format_releases_with
+from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
 from etcd_dr.domain.platforms import load_implementation
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.hints import ShellCommand, hint
@@ -83,6 +84,23 @@ class Platform:
         "systemctl restart --no-block etcd || timeout 60 crictl stop --timeout 20 $(crictl ps -q --name '^etcd$')"
     )
     restart_api_server: ClassVar[str] = "timeout 60 systemctl restart kube-apiserver"
+    finish_upgrade_hint: ClassVar[str] = ""
+    """A hint for upgrading the nodes that still have the older etcd version."""
+
+    def show_service_command(self, node: NodeReport) -> str:
+        """Return the command that prints the unit or manifest that starts etcd on the node."""
+        return f"systemctl cat {node.unit.name if node.unit else 'etcd'}"
+
+    def restart_on_node_command(self, node: NodeReport) -> str:
+        """Return the command that restarts etcd on an inspected node, or an empty string if none applies."""
+        return f"systemctl restart --no-block {node.unit.name}" if node.unit is not None else ""
+
+    def restart_api_server_command(self, node: NodeReport) -> str:  # noqa: ARG002 - for subclasses
+        return self.restart_api_server
+
+    def renew_file_hint(self, node: NodeReport, certificate: HostCertificate) -> str:  # noqa: ARG002 - for subclasses
+        """Return a hint for renewing a certificate file other than a CA."""
+        return "Renew the certificate with the same CA and the same names, and save it to the same file."
 
     def etcdctl(self, endpoint: str, *arguments: str) -> str:
         return shlex.join(["etcdctl", f"--endpoints={endpoint}", *arguments])

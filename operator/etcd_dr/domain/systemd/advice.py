@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import ClassVar
 
-from etcd_dr.domain.nodes.platforms import Platform
+from etcd_dr.domain.kubeadm.advice import KubeadmControlPlaneAdvice
 
 
-class SystemdPlatform(Platform):
+class SystemdPlatform(KubeadmControlPlaneAdvice):
     """A platform that runs etcd as a systemd unit.
 
     Its etcdctl commands take their TLS settings from the ETCDCTL_* environment variables.

@@ -1,16 +1,31 @@
-"""TODO."""
+"""The observed state of the Talos nodes, used by the `doctor` rules."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from collections.abc import Iterator
+from dataclasses import dataclass, field, fields, replace
 
 from etcd_dr.domain.cluster import Alarm, Member, quorum_size
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.health.cluster_check import ClusterCheck
-from etcd_dr.domain.health.control_plane import ControlPlaneObservation
+from etcd_dr.domain.health.control_plane import ControlPlaneObservation, FailedProbe
 from etcd_dr.domain.members.observation import NOT_PROBED, KubernetesStatus, ProbeResult
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
+from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.talos.node_state import TalosReport
+from etcd_dr.errors import AccessDenied
+
+_ETCD_PROBES = frozenset({"status", "members", "quorum_read", "alarms", "etcd_log"})
+_CONTROL_PLANE_PROBES = _ETCD_PROBES | {
+    "etcd_spec",
+    "etcd_volume",
+    "data_directory",
+    "static_pods",
+    "manifests",
+    "trustd",
+    "controllers_log",
+}
+_PROBES_COVERED_BY_RULES = frozenset({"kubernetes_authority"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,9 +36,10 @@ class TalosObservation(ControlPlaneObservation):
     - `is_complete` is true if all known nodes were inspected.
     - `kubernetes` is read from an API server, which requires the os:admin role.
     - `unreachable_workers` are running machines whose Talos API refuses connections.
-    - `membership`, `quorum` and `status health` come from the cluster health check and are empty if it did not run.
+    - `membership` and `quorum` come from the cluster health check and are empty if it did not run.
     """
 
+    platform: str = field(default="talos", kw_only=True)
     nodes: tuple[TalosReport, ...]
     roles: tuple[str, ...] = ()
     is_complete: bool = True
@@ -31,7 +47,6 @@ class TalosObservation(ControlPlaneObservation):
     unreachable_workers: tuple[str, ...] = ()
     membership: tuple[Member, ...] = ()
     quorum: Quorum | None = None
-    health: tuple[Finding, ...] = ()
 
     @property
     def control_planes(self) -> tuple[TalosReport, ...]:
@@ -60,6 +75,15 @@ class TalosObservation(ControlPlaneObservation):
         """The cluster's alarms, or None if no node returned the alarm list."""
         alarm_lists = [node.alarms.value for node in self.control_planes if node.alarms.value is not None]
         return tuple(alarm for alarms in alarm_lists for alarm in alarms) if alarm_lists else None
+
+    @property
+    def failed_probes(self) -> tuple[FailedProbe, ...]:
+        unique = {str(probe): probe for probe in _find_failed_probes(self)}
+        return tuple(unique.values())
+
+    def find_node_name(self, client_url: str, member_name: str | None) -> str | None:  # noqa: ARG002 - nodes have no names
+        host, _ = url_host_port(client_url)
+        return next((node.address for node in self.control_planes if node.host == host), None)
 
     def node_of(self, member: Member) -> TalosReport | None:
         for node in self.nodes:
@@ -104,3 +128,18 @@ def with_health_check(
         quorum=check.quorum,
         health=findings,
     )
+
+
+def _find_failed_probes(observation: TalosObservation) -> Iterator[FailedProbe]:
+    for node in observation.nodes:
+        service = node.service("etcd")
+        skipped = _PROBES_COVERED_BY_RULES | (_CONTROL_PLANE_PROBES if node.is_worker else frozenset())
+        if service is not None and not service.is_healthy:
+            skipped |= _ETCD_PROBES  # The findings already explain why etcd is not responding.
+        for probe_name in (probe.name for probe in fields(node) if probe.name not in ("address", *skipped)):
+            failure = getattr(node, probe_name).failure
+            if failure is not None and node.is_reachable:
+                is_access_denied = failure.code == AccessDenied.code
+                yield FailedProbe(probe_name, "" if is_access_denied else node.host, failure)
+    if observation.kubernetes.failure is not None:
+        yield FailedProbe("kubernetes", "", observation.kubernetes.failure)

@@ -16,11 +16,6 @@ if TYPE_CHECKING:
     from etcd_dr.domain.talos.observation import TalosObservation
     from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
 
-if TYPE_CHECKING:
-    from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
-    from etcd_dr.domain.nodes.report import NodeAccess
-    from etcd_dr.domain.talos.observation import TalosObservation
-
 
 class TalosHealthWiring(HealthWiring):
     """Inspects the nodes through the Talos API."""

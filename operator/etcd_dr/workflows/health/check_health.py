@@ -126,7 +126,7 @@ class HealthMonitor:
             thresholds=self.thresholds,
             snapshots=snapshots,
             platform=self.platform,
-            pods=wait_for_state() if wait_for_state is not None else NOT_PROBED,
+            platform_state=wait_for_state() if wait_for_state is not None else NOT_PROBED,
         )
         cluster_round, report = self._evaluate(cluster_round)
         self.last_round = replace(cluster_round, history=())

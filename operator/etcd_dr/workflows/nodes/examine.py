@@ -1,8 +1,6 @@
 """Concurrent, read-only inspection of nodes and etcd members for the `doctor` command.
 
-- An inspection returns promptly when its timeout expires. Unfinished queries are reported as failures.
-- On Talos, each query has its own thread, so that a hung query does not block the others.
-- The keys of `TALOS_QUERIES` must match the field names of `TalosReport`.
+An inspection returns promptly when its timeout expires. Unfinished queries are reported as failures.
 """
 
 from __future__ import annotations
@@ -18,9 +16,10 @@ from etcd_dr.config.connections import NodeSection
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate, should_recheck
+from etcd_dr.domain.health.findings.platforms import load_findings
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.cluster_view import listed_alarms
-from etcd_dr.domain.members.observation import Observation, ProbeResult
+from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.text import format_timeout
@@ -154,10 +153,10 @@ def examine_hosts(
         futures.wait([start_task(node.close) for node in nodes], timeout=_CLOSE_SECONDS)
     if cluster is None:
         return HostsObservation(taken_at, platform, reports, snapshots=snapshots)
-    cluster = replace(cluster, pods=ProbeResult(HostsObservation(taken_at, platform, reports).pods))
+    cluster = replace(cluster, platform_state=load_findings(platform).state_from_nodes(reports))
     members = cluster.view.members.members if cluster.view.members is not None else ()
     alarms = listed_alarms(cluster.view)
-    return HostsObservation(taken_at, platform, reports, members, cluster.quorum, evaluate(cluster), alarms)
+    return HostsObservation(taken_at, platform, reports, members, cluster.quorum, alarms, health=evaluate(cluster))
 
 
 def _timed_out_report(node: DiagnosableNode, deadline: float) -> NodeReport:

@@ -1,4 +1,8 @@
-"""TODO."""
+"""Concurrent, read-only inspection of Talos nodes for the `doctor` command.
+
+- Each query has its own thread, so that a hung query does not block the others.
+- The keys of `TALOS_QUERIES` must match the field names of `TalosReport`.
+"""
 
 from __future__ import annotations
 

@@ -16,12 +16,12 @@ from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.faults import FAULTS, describe_fault
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.disk import nospace_hint
+from etcd_dr.domain.health.findings.platforms import load_findings
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.members.cluster_view import active_alarms, local_faults, status_of
 from etcd_dr.domain.members.observation import EndpointObservation, increase
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, count_responses, may_be_electing
-from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint
 
@@ -63,30 +63,6 @@ def quorum_lost(check: ClusterCheck) -> Iterator[RuleMatch]:
         yield RuleMatch(
             f"quorum is lost, possibly only temporarily: {check.quorum.reason}", next_step, evidence=evidence
         )
-
-
-@rule.talos(QUORUM_LOST)
-def talos_quorum_lost(observation: TalosObservation) -> Iterator[RuleMatch]:
-    """If the health check was inconclusive, infer quorum loss from the Talos etcd service states."""
-    if (
-        observation.has_quorum is not False
-        or observation.quorum is None
-        or observation.quorum.verdict is not QuorumVerdict.CANNOT_TELL
-    ):
-        return
-    states = {
-        node.host: service.state for node in observation.control_planes if (service := node.service("etcd")) is not None
-    }
-    running = sum(state == "Running" for state in states.values())
-    yield RuleMatch(
-        f"quorum is lost: etcd is running on {running} of "
-        f"{format_count(len(observation.control_planes), 'control-plane node')}",
-        hint(
-            "Bring the members back online. That loses nothing, as long as the nodes' disks are intact.",
-            RESTORE_HINT,
-        ),
-        evidence=dict(states),
-    )
 
 
 @rule.cluster(
@@ -349,10 +325,7 @@ def unexpected_id(check: ClusterCheck) -> Iterator[RuleMatch]:
     if facts is None or cluster_id is None:
         return
     known_ids = facts.marker_cluster_ids
-    newest = facts.newest
-    # On Talos, the cluster ID is derived from the CA. If only the CA changed, the next snapshot records the new ID.
-    has_same_members = check.commands.has_machine_api and newest is not None and check.has_members_of(newest)
-    if known_ids and cluster_id not in known_ids and not has_same_members:
+    if known_ids and not load_findings(check.platform).is_recorded_cluster(check, facts):
         yield RuleMatch(
             "the cluster ID differs from the cluster ID recorded in the store",
             hint(
@@ -676,37 +649,4 @@ def mixed_cluster_data(observation: HostsObservation) -> Iterator[RuleMatch]:
                 ShellCommand("etcd-dr restore"),
             ),
             evidence={cluster: comma_separated(names) for cluster, names in nodes.items()},
-        )
-
-
-@rule.talos(
-    FindingCode(
-        "etcd.views_differ",
-        "critical",
-        "`talosctl etcd members` shows different members on different nodes.",
-        "Bootstrapping twice creates two clusters. Take a snapshot of both, keep one cluster, and wipe the "
-        "nodes of the other. Do not wipe both.",
-        "The member IDs that each node reports locally (EtcdMemberList with query_local).",
-    )
-)
-def differing_views(observation: TalosObservation) -> Iterator[RuleMatch]:
-    """Report nodes whose member lists have no member in common.
-
-    Smaller differences are reported as `members.lists_differ`. Members are compared by ID, because their names are
-    temporarily empty after a reboot (siderolabs/talos#13797).
-    """
-    views = {
-        node.address: frozenset(member.id for member in node.members.value)
-        for node in observation.control_planes
-        if node.members.value
-    }
-    if len(views) > 1 and not frozenset.intersection(*views.values()):
-        yield RuleMatch(
-            "the members belong to different clusters",
-            hint(
-                "Bootstrapping twice creates two clusters. You must decide which one to keep. Before you change "
-                "anything, take a snapshot of each cluster:",
-                ShellCommand("etcd-dr snapshot save --endpoint NODE"),
-            ),
-            evidence={address: comma_separated(sorted(map(format_etcd_id, ids))) for address, ids in views.items()},
         )

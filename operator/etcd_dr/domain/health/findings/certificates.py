@@ -16,12 +16,11 @@ from etcd_dr.domain.findings import FindingCode, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
+from etcd_dr.domain.health.findings.platforms import load_findings
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
-from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
 from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
 from etcd_dr.domain.members.observation import Certificate, CertificateRole, Observation
 from etcd_dr.domain.nodes.certificate_chains import is_trusted
-from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
 from etcd_dr.domain.text import format_count, format_duration
 from etcd_dr.domain.timestamps import format_rfc3339_exact
@@ -29,10 +28,6 @@ from etcd_dr.hints import ShellCommand, hint
 
 _DAY = timedelta(days=1)
 _EXPIRY_WARNING_PERIOD = timedelta(days=30)
-# Talos issues six-hour certificates to pods, and its controller renews them when one hour is left. For such short-lived
-# certificates, the warning must not start until the renewal is overdue.
-_TALOS_POD_MAX_LIFETIME = timedelta(hours=12)
-_TALOS_POD_WARNING_SHARE = 1 / 12
 _CA_FLAGS = {
     "cert-file": "trusted-ca-file",
     "peer-cert-file": "peer-trusted-ca-file",
@@ -40,17 +35,14 @@ _CA_FLAGS = {
 }
 _URL_FLAGS = {"cert-file": "advertise-client-urls", "peer-cert-file": "initial-advertise-peer-urls"}
 _FILES_CHECK = "The certificates of etcd and kube-apiserver on each node, and those in kubeadm's kubeconfig files."
-_RESTART_COMPONENTS = (
-    "crictl ps -q --name '^kube-(apiserver|controller-manager|scheduler)$' | xargs -r timeout 60 crictl stop"
-)
 
 _APISERVER_CERT_FLAG = "etcd-certfile"
 _PURPOSES = {
-    "cert-file": ("etcd presents this certificate to its clients", "etcd-server"),
-    "peer-cert-file": ("etcd presents this certificate to the other members", "etcd-peer"),
-    _APISERVER_CERT_FLAG: ("kube-apiserver presents this certificate to etcd", "apiserver-etcd-client"),
+    "cert-file": "etcd presents this certificate to its clients",
+    "peer-cert-file": "etcd presents this certificate to the other members",
+    _APISERVER_CERT_FLAG: "kube-apiserver presents this certificate to etcd",
 }
-"""Maps each certificate flag to a description of the certificate's purpose and its name in kubeadm."""
+"""Maps each certificate flag to a description of the certificate's purpose."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,9 +156,7 @@ def _expiry_thresholds(check: ClusterCheck, certificate: Certificate) -> tuple[t
     if certificate.role is CertificateRole.CA:
         warning = thresholds.ca_warning_days
         critical = thresholds.ca_critical_days
-    share = thresholds.certificate_lifetime_share
-    if check.commands.has_machine_api and certificate.lifetime <= _TALOS_POD_MAX_LIFETIME:
-        share = min(share, _TALOS_POD_WARNING_SHARE)
+    share = load_findings(check.platform).expiry_warning_share(certificate, thresholds.certificate_lifetime_share)
     max_warning_days = share * (certificate.lifetime / _DAY)
     scale = min(1.0, max_warning_days / warning) if warning else 0.0
     return warning * scale * _DAY, critical * scale * _DAY
@@ -221,8 +211,8 @@ def file_validity(observation: HostsObservation, node: NodeReport) -> Iterator[R
             and not is_not_yet_valid
         ):
             continue
-        if certificate.path == KUBELET_KUBECONFIG and remaining >= timedelta(0):
-            continue  # The kubelet rotates this certificate shortly before it expires.
+        if load_findings(observation.platform).is_rotated_automatically(certificate) and remaining >= timedelta(0):
+            continue
         if is_not_yet_valid:
             problem = f"is not valid before {certificate.not_before:%Y-%m-%d %H:%M} UTC"
         else:
@@ -248,24 +238,14 @@ def _renewal_hint(observation: HostsObservation, node: NodeReport, certificate: 
     """
     if certificate.is_authority:
         return "This is a CA certificate. Plan its renewal, because it affects every certificate that the CA signed."
-    if certificate.path == KUBELET_KUBECONFIG:
-        return hint("The kubelet does not start with an expired certificate.", RENEW_KUBELET_HINT)
-    if certificate.flag not in _PURPOSES:
-        return hint(
-            "The Kubernetes control plane uses this certificate. kubeadm's certificates usually expire together, so "
-            "renew all of them, then restart the components:",
-            ShellCommand(node.command("kubeadm certs renew all")),
-            ShellCommand(node.command(_RESTART_COMPONENTS)),
-        )
-    purpose, kubeadm_name = _PURPOSES[certificate.flag]
-    renew = "Renew the certificate with the same CA and the same names, and save it to the same file."
-    if observation.has_kubelet:
-        renew = hint("Renew the certificate:", ShellCommand(node.command(f"kubeadm certs renew {kubeadm_name}")))
+    renew = observation.commands.renew_file_hint(node, certificate)
+    purpose = _PURPOSES.get(certificate.flag)
+    if purpose is None:
+        return renew
     advice = hint(f"{purpose}. After it expires, existing connections keep working, but new connections fail.", renew)
     if certificate.flag != _APISERVER_CERT_FLAG:
         return hint(advice, "No restart is needed, because etcd reloads the certificate for each connection.")
-    is_static_pod = node.api_server is not None and node.api_server.is_static_pod
-    restart = node.command(get_platform("static-pod" if is_static_pod else observation.platform).restart_api_server)
+    restart = node.command(observation.commands.restart_api_server_command(node))
     return hint(advice, "Do not restart etcd. After the renewal, restart kube-apiserver:", ShellCommand(restart))
 
 

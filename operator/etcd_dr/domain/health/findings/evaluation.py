@@ -1,67 +1,57 @@
 """Run the rules, and merge the findings of health checks and node inspections.
 
 Findings are sorted by severity, worst first. Findings of equal severity stay in rule order, which puts causes before
-their effects. That order is set by `_RULE_MODULES` and by the order of definition within each module.
+their effects. That order is set by `_collect_rules` and by the order of definition within each module.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
-from types import ModuleType
 
 from etcd_dr.domain.findings import Finding, FindingCode, Severity, worst_first
 from etcd_dr.domain.health.cluster_check import ClusterCheck
-from etcd_dr.domain.health.control_plane import HostsObservation
-from etcd_dr.domain.health.doctor import LEGACY_CODES
+from etcd_dr.domain.health.control_plane import ControlPlaneObservation, HostsObservation
 from etcd_dr.domain.health.findings import (
     availability,
     certificates,
     copies,
     disk,
-    kubernetes,
     machines,
-    manifests,
     member_files,
     membership,
     reachability,
     readiness,
     services,
+    startup,
     store,
     upgrades,
 )
+from etcd_dr.domain.health.findings.platforms import load_findings
+from etcd_dr.domain.health.findings.registry import RuleRegistry, rules_in
 from etcd_dr.domain.health.findings.rule import Rule
 from etcd_dr.domain.health.log_causes import CAUSES
 from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.health.report import HealthReport, member_rows
 from etcd_dr.domain.health.upgrade_facts import UpgradeFacts
 from etcd_dr.domain.members.quorum import QuorumVerdict
-from etcd_dr.domain.members.urls import url_host_port
-from etcd_dr.domain.pods import findings as pods
-from etcd_dr.domain.pods.hints import adapt_to_pods
+from etcd_dr.domain.platforms import PLATFORM_PACKAGES
 from etcd_dr.domain.readiness.redundancy import evaluate_redundancy
 from etcd_dr.domain.readiness.verdict import Readiness, estimate_recovery_time, rebuild_status, select_reasons
-from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.errors import AccessDenied
 
-_RULE_MODULES: Mapping[type, Sequence[ModuleType]] = {
-    ClusterCheck: (
-        availability,
-        pods,
-        membership,
-        member_files,
-        reachability,
-        certificates,
-        store,
-        copies,
-        disk,
-        machines,
-    ),
-    HostsObservation: (
-        pods,
-        manifests,
+_PLATFORMS = tuple(map(load_findings, PLATFORM_PACKAGES))
+
+
+def _collect_rules() -> Mapping[type, Sequence[Rule]]:
+    registry = RuleRegistry()
+    registry.add(
+        ClusterCheck, availability, membership, member_files, reachability, certificates, store, copies, disk, machines
+    )
+    registry.add(
+        HostsObservation,
+        startup,
         services,
-        kubernetes,
         disk,
         availability,
         certificates,
@@ -71,36 +61,14 @@ _RULE_MODULES: Mapping[type, Sequence[ModuleType]] = {
         machines,
         store,
         copies,
-    ),
-    TalosObservation: (
-        reachability,
-        certificates,
-        availability,
-        membership,
-        manifests,
-        services,
-        disk,
-        machines,
-        kubernetes,
-        store,
-        copies,
-    ),
-}
+    )
+    for platform in _PLATFORMS:
+        platform.register_rules(registry)
+    return {**registry.rules, UpgradeFacts: upgrades.ORDERED_RULES, ReadinessFacts: readiness.ORDERED_RULES}
 
 
-def _find_rules(subject: type, modules: Sequence[ModuleType]) -> list[Rule]:
-    rules: list[Rule] = []
-    for module in modules:
-        rules += [value for value in vars(module).values() if isinstance(value, Rule)]
-    return [rule for rule in rules if issubclass(subject, rule.subject)]
-
-
-RULES: Mapping[type, Sequence[Rule]] = {
-    **{subject: _find_rules(subject, modules) for subject, modules in _RULE_MODULES.items()},
-    UpgradeFacts: upgrades.ORDERED_RULES,
-    ReadinessFacts: readiness.ORDERED_RULES,
-}
-_STORE_RULES = _find_rules(ClusterCheck, (store, copies))
+RULES = _collect_rules()
+_STORE_RULES = [rule for rule in rules_in(store, copies) if issubclass(ClusterCheck, rule.subject)]
 
 
 def finding_codes(*subjects: type) -> dict[str, FindingCode]:
@@ -110,16 +78,16 @@ def finding_codes(*subjects: type) -> dict[str, FindingCode]:
     codes.
     """
     codes: dict[str, FindingCode] = {}
-    for subject in subjects or (*_RULE_MODULES, UpgradeFacts):
+    for subject in subjects or [subject for subject in RULES if subject is not ReadinessFacts]:
         for rule in RULES[subject]:
             codes |= {code.name: code for code in rule.codes}
     if not subjects:
-        codes |= {code.name: code for code in LEGACY_CODES}
+        codes |= {code.name: code for platform in _PLATFORMS for code in platform.legacy_codes}
     return codes
 
 
 def evaluate(
-    subject: ClusterCheck | HostsObservation | TalosObservation | UpgradeFacts | ReadinessFacts,
+    subject: ClusterCheck | ControlPlaneObservation | UpgradeFacts | ReadinessFacts,
 ) -> tuple[Finding, ...]:
     """Run the rules that apply to `subject` and return their findings, most severe first.
 
@@ -133,14 +101,10 @@ def evaluate(
     findings = [finding for rule in rules for finding in rule.evaluate(subject)]
     if isinstance(subject, UpgradeFacts | ReadinessFacts):
         return tuple(findings)
-    if isinstance(subject, ClusterCheck) and subject.pods.value is not None:
-        findings = list(adapt_to_pods(findings, subject.pods.value))
-    elif isinstance(subject, HostsObservation) and subject.pods is not None:
-        findings = list(adapt_to_pods([*findings, *subject.health], subject.pods, subject.nodes))
-    elif isinstance(subject, HostsObservation):
-        findings += (reachability.with_metrics_urls(subject, finding) for finding in subject.health)
-    elif isinstance(subject, TalosObservation):
-        findings += drop_superseded(subject, findings)
+    if isinstance(subject, ControlPlaneObservation):
+        return worst_first(load_findings(subject.platform).merge_findings(subject, findings))
+    for platform in _PLATFORMS:
+        findings = platform.adapt_health_findings(subject, findings)
     return worst_first(findings)
 
 
@@ -190,51 +154,6 @@ def evaluate_readiness(facts: ReadinessFacts) -> Readiness:
     )
 
 
-_UNREACHABLE_CAUSES = {"talos.unreachable", "talos.tls", "talos.role"} | {
-    code.name for rule in _find_rules(TalosObservation, (services,)) for code in rule.codes
-}
-_SUPERSEDED_BY: Mapping[str, Collection[str]] = {
-    "member.unreachable": _UNREACHABLE_CAUSES | {"etcd.ghost"},
-    "endpoint.unreachable": _UNREACHABLE_CAUSES,
-    "access.local_fault": ("talos.tls",),
-    "access.denied": ("talos.role",),
-    "quorum.lost": ("etcd.not_bootstrapped",),
-    "quorum.unknown": ("etcd.not_bootstrapped", "quorum.lost", "talos.role"),
-    **dict.fromkeys(("member.learner", "member.learner_stuck"), ("etcd.learner",)),
-    "member.unwatched": ("talos.nodes_unseen", "etcd.ghost"),
-    "member.forces_new_cluster": ("etcd.forces_new_cluster",),
-    **dict.fromkeys(
-        ("members.lists_differ", "endpoint.foreign", "member.not_listed", "leader.several"), ("etcd.views_differ",)
-    ),
-    "snapshot.never": ("backup.none",),
-    "snapshot.stale": ("backup.old",),
-    "store.unreachable": ("backup.store",),
-}
-"""Maps health check codes to the `doctor` codes that describe the same problem in more detail."""
-
-
-def drop_superseded(observation: TalosObservation, node_findings: Sequence[Finding]) -> Iterable[Finding]:
-    for finding in observation.health:
-        superseding_codes = _SUPERSEDED_BY.get(finding.code, ())
-        matching_members = {None, _node_for_finding(observation, finding)}
-        is_superseded = any(
-            other.code in superseding_codes and (finding.member is None or other.member in matching_members)
-            for other in node_findings
-        )
-        # If no node responds, the node findings already explain why the quorum status is unknown.
-        if not is_superseded and (observation.reachable or finding.code != "quorum.unknown"):
-            yield finding
-
-
-def _node_for_finding(observation: TalosObservation, finding: Finding) -> str:
-    member = next((candidate for candidate in observation.membership if candidate.label == finding.member), None)
-    node = observation.node_of(member) if member is not None else None
-    if node is None:
-        host = url_host_port(str(finding.evidence.get("endpoint") or finding.member))[0]
-        node = next((candidate for candidate in observation.nodes if candidate.host == host), None)
-    return node.address if node is not None else ""
-
-
 _FATAL_LOG_CAUSES = {cause.name for cause in CAUSES if cause.severity == "critical" or cause.recovery_impact}
 """The codes of logged problems that can make a member unreachable, unlike slow disks or clock skew."""
 
@@ -250,7 +169,7 @@ def unreachable_members(report: HealthReport) -> Mapping[str, Finding]:
     }
 
 
-def with_log_causes(report: HealthReport, observation: HostsObservation | TalosObservation) -> HealthReport:
+def with_log_causes(report: HealthReport, observation: ControlPlaneObservation) -> HealthReport:
     """Return a copy of the report with failure causes from the etcd logs.
 
     For each unreachable member, the first cause in its log is added to its finding. The finding codes do not change.
@@ -259,11 +178,11 @@ def with_log_causes(report: HealthReport, observation: HostsObservation | TalosO
     for finding in evaluate(observation):
         if finding.code in _FATAL_LOG_CAUSES:
             causes.setdefault(finding.member, finding)
-    explained = {
-        unreachable.identity: _with_cause(unreachable, cause)
-        for endpoint, unreachable in unreachable_members(report).items()
-        if (cause := causes.get(_node_for_endpoint(endpoint, unreachable, observation))) is not None
-    }
+    explained = {}
+    for endpoint, unreachable in unreachable_members(report).items():
+        node = observation.find_node_name(endpoint if "://" in endpoint else f"//{endpoint}", unreachable.member)
+        if node in causes:
+            explained[unreachable.identity] = _with_cause(unreachable, causes[node])
     return replace(report, findings=tuple(explained.get(finding.identity, finding) for finding in report.findings))
 
 
@@ -274,18 +193,3 @@ def _with_cause(unreachable: Finding, cause: Finding) -> Finding:
         next_step=cause.next_step,
         evidence={**unreachable.evidence, "cause": cause.code, "line": cause.evidence["line"]},
     )
-
-
-def _node_for_endpoint(
-    endpoint: str, unreachable: Finding, observation: HostsObservation | TalosObservation
-) -> str | None:
-    address = url_host_port(endpoint if "://" in endpoint else f"//{endpoint}")
-    if isinstance(observation, TalosObservation):
-        return next((node.address for node in observation.control_planes if node.host == address[0]), None)
-    for node in observation.nodes:
-        if node.etcd is None:
-            continue
-        urls = [*node.etcd.urls("advertise-client-urls"), *node.etcd.urls("listen-client-urls")]
-        if address in map(url_host_port, urls) or node.etcd.member_name == unreachable.member:
-            return node.name
-    return None

@@ -21,7 +21,7 @@ from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated, upgr
 from etcd_dr.domain.health.membership import membership_advice
 from etcd_dr.domain.health.upgrade_facts import DATABASE_MEMBERSHIP_SINCE, UpgradeFacts
 from etcd_dr.domain.members.cluster_view import ListedMember
-from etcd_dr.domain.nodes.platforms import Platform, get_platform
+from etcd_dr.domain.nodes.platforms import Platform
 from etcd_dr.domain.nodes.releases import format_minor, parse_minor
 from etcd_dr.domain.nodes.removed_settings import serves_v2
 from etcd_dr.domain.snapshots.manifest import Manifest
@@ -131,7 +131,7 @@ def unfinished_downgrade_on_nodes(observation: HostsObservation) -> Iterator[Rul
         running = EtcdVersion.parse(node.etcd_version or "") if node.etcd is not None else None
         target = database.versions.downgrade_to if database is not None else None
         if target is not None and running is not None and _prevents_restart(target, running):
-            match = describe_downgrade(target, running=running, commands=get_platform(observation.platform))
+            match = describe_downgrade(target, running=running, commands=observation.commands)
             yield replace(match, evidence={**match.evidence, "node": node.name})
             return
 
@@ -241,7 +241,7 @@ def stale_records_on_nodes(observation: HostsObservation) -> Iterator[RuleMatch]
             observation.members if observation.members and running.major_minor < DATABASE_MEMBERSHIP_SINCE else None
         )
         stale_records = node.records.misrecorded(live_members)
-        commands = get_platform(observation.platform)
+        commands = observation.commands
         for match in _describe_stale_records(stale_records, owner=node.name, running=running, commands=commands):
             if match.code not in reported_codes:
                 reported_codes.add(match.code)
@@ -327,9 +327,7 @@ def v2_content_on_nodes(observation: HostsObservation) -> Iterator[RuleMatch]:
     for node in observation.nodes:
         snapshot = node.records.raft_snapshot if node.records is not None else None
         if snapshot is not None and snapshot.user_paths:
-            yield replace(
-                _describe_v2_content(snapshot.user_paths, get_platform(observation.platform)), member=node.name
-            )
+            yield replace(_describe_v2_content(snapshot.user_paths, observation.commands), member=node.name)
 
 
 @upgrade_rule(_V2_CONTENT)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import datetime
-from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import Member, MemberList, MemberStatus, format_etcd_id
 from etcd_dr.domain.findings import FindingCode, Severity
@@ -18,13 +17,9 @@ from etcd_dr.domain.health.report import LOCAL_ONLY_URL_MESSAGE
 from etcd_dr.domain.members.observation import EndpointObservation
 from etcd_dr.domain.members.urls import same_host_port
 from etcd_dr.domain.nodes.etcd import parse_flags
-from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.stored_membership import RoleEvidence
-from etcd_dr.domain.talos.advice import talosctl, wipe_etcd_command
-from etcd_dr.domain.talos.node_state import TalosReport, items_or_empty, mapping_or_empty
-from etcd_dr.domain.talos.observation import TalosObservation
-from etcd_dr.domain.text import format_count, singular_or_plural
+from etcd_dr.domain.text import format_count
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.hints import ShellCommand, hint
 
@@ -326,7 +321,7 @@ def members_without_nodes(observation: HostsObservation) -> Iterator[RuleMatch]:
                 if member.is_learner
                 else "The member counts toward quorum"
             )
-            remedy = get_platform(observation.platform).replace_machine_hint(member.label) or hint(
+            remedy = observation.commands.replace_machine_hint(member.label) or hint(
                 "If the node is permanently gone and will not be replaced, remove the member by ID, not by name:",
                 ShellCommand(f"etcdctl member remove {member_id}"),
             )
@@ -377,151 +372,6 @@ def node_without_member(observation: HostsObservation, node: NodeReport) -> Iter
     )
 
 
-@rule.talos(
-    FindingCode(
-        "talos.nodes_unseen",
-        "info",
-        "`etcd-dr doctor` shows only some of the control-plane nodes.",
-        "A talosconfig often lists only one node. Specify all nodes with --talos-nodes or in talos.nodes.",
-        "The member list, compared with the inspected nodes.",
-    )
-)
-def uninspected_nodes(observation: TalosObservation) -> Iterator[RuleMatch]:
-    uninspected = [member for member in observation.membership if observation.node_of(member) is None]
-    if not observation.is_complete or not uninspected or not observation.reachable:
-        return
-    inspected_hosts = [node.host for node in observation.nodes]
-    hosts = [urlsplit(url).hostname or "" for member in uninspected for url in member.peer_urls[:1]]
-    yield RuleMatch(
-        (
-            f"{len(uninspected)} of {format_count(len(observation.membership), 'member')} "
-            f"{singular_or_plural(len(uninspected), 'runs on a node that was', 'run on nodes that were')} not "
-            "inspected: "
-        )
-        + comma_separated(map(_format_member, uninspected)),
-        hint(
-            "Specify every control-plane node by its own address:",
-            ShellCommand(f"etcd-dr doctor --talos-nodes {','.join(dict.fromkeys([*inspected_hosts, *hosts]))}"),
-        ),
-        evidence={"looked_at": comma_separated(inspected_hosts)},
-    )
-
-
-@rule.talos(
-    FindingCode(
-        "etcd.member_count",
-        "warning",
-        "The cluster has more than five members. An even number of members is reported as `quorum.even_voters`.",
-        "Run three or five members, because every write waits for a majority.",
-        "EtcdMemberList.",
-    )
-)
-def member_count(observation: TalosObservation) -> Iterator[RuleMatch]:
-    voters = sum(not member.is_learner for member in observation.membership)
-    if observation.has_quorum is not False and voters > 5 and voters % 2:
-        yield RuleMatch(
-            f"the cluster has {voters} voting members, so every write waits for {voters // 2 + 1} of them",
-            hint(
-                "Run three or five control-plane nodes. To remove and wipe a node, run:",
-                ShellCommand("talosctl -n NODE reset --graceful"),
-            ),
-            evidence={"voters": voters},
-        )
-
-
-@rule.talos(
-    FindingCode(
-        "etcd.ghost",
-        "warning",
-        "A member has no matching node but still counts toward quorum.",
-        "Remove the member by ID. Do not remove it by name, because several members can have the same name.",
-        "The peer URLs, compared with the addresses from cluster discovery.",
-    )
-)
-def talos_members_without_nodes(observation: TalosObservation) -> Iterator[RuleMatch]:
-    discovered = [mapping_or_empty(row.spec) for node in observation.nodes for row in node.cluster_members.value or ()]
-    if not discovered:
-        return
-    node_addresses = {node.host for node in observation.control_planes}
-    for spec in discovered:
-        if spec.get("machineType") != "worker":
-            node_addresses.update(map(str, items_or_empty(spec.get("addresses"))))
-    reachable_host = next((node.host for node in observation.reachable if node.status.is_known), "NODE")
-    for member in observation.membership:
-        hosts = {urlsplit(url).hostname for url in member.peer_urls}
-        if hosts and not hosts & node_addresses:
-            yield RuleMatch(
-                f"member {_format_member(member)} does not run on any control-plane node",
-                hint(
-                    "Restore quorum first, because members cannot be removed without quorum. List the recovery "
-                    "methods:",
-                    ShellCommand("etcd-dr restore"),
-                )
-                if observation.has_quorum is False
-                else hint(
-                    "If the member's node is permanently gone, remove the member by ID:",
-                    ShellCommand(talosctl(reachable_host, "etcd", "remove-member", format_etcd_id(member.id))),
-                ),
-                evidence={"peer_urls": comma_separated(member.peer_urls)},
-                about=format_etcd_id(member.id),
-            )
-
-
-@rule.talos(
-    FindingCode(
-        "etcd.learner",
-        "info, warning",
-        'The third control-plane node fails to join, or etcd reports "rpc not supported for learner" or "too many '
-        'learner members".',
-        "Talos tries to promote a learner only during the first ten minutes after the learner joins. Talos does not "
-        "retry after a reboot (siderolabs/talos#13710). Remove a stuck learner by ID and wipe the node's EPHEMERAL "
-        "partition. The node then rejoins the cluster.",
-        "The learners in EtcdMemberList, and how long their etcd service has been running.",
-    )
-)
-def talos_learner(observation: TalosObservation) -> Iterator[RuleMatch]:
-    """Report learners on Talos.
-
-    Talos tries to promote a learner only for the first ten minutes after it joins (siderolabs/talos#13710).
-    """
-    voter = next(
-        (node.host for node in observation.reachable if node.status.value and not node.status.value.is_learner), "VOTER"
-    )
-    for member in observation.membership:
-        if not member.is_learner:
-            continue
-        node = observation.node_of(member)
-        service = node.service("etcd") if node else None
-        started = [event.at for event in service.events if event.at and event.state == "Running"] if service else []
-        minutes = (observation.taken_at - started[-1]).total_seconds() / 60 if started else None
-        is_stuck = minutes is not None and minutes > 11
-        next_step = hint(
-            "Talos promotes learners one at a time, within ten minutes of joining. In released Talos versions, each "
-            "promotion takes at least two minutes (siderolabs/talos#14097). Wait for Talos to promote the learner, "
-            "then check again:",
-            ShellCommand("etcd-dr doctor"),
-        )
-        if is_stuck:
-            remove = talosctl(voter, "etcd", "remove-member", format_etcd_id(member.id))
-            wipe = wipe_etcd_command(node.host, node.wipe_labels) if node else wipe_etcd_command("NODE")
-            next_step = hint(
-                "Talos will no longer promote this learner. Remove the member, then wipe the etcd data on its node:",
-                ShellCommand(f"{remove} && {wipe}"),
-            )
-        duration_text = f" for {format_count(round(minutes), 'minute')}" if minutes is not None else ""
-        yield RuleMatch(
-            f"{_format_member(member)} {'has been' if duration_text else 'is'} a learner{duration_text}",
-            next_step,
-            member=node.address if node else None,
-            evidence={
-                "member_id": format_etcd_id(member.id),
-                "minutes": round(minutes) if minutes is not None else None,
-            },
-            about=format_etcd_id(member.id),
-            severity=Severity.WARNING if is_stuck else Severity.INFO,
-        )
-
-
 @rule.host(*FAULTS[Cause.ADDRESS_CHANGED].codes)
 def host_address_changed(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     """Report a node whose advertised peer URLs differ from the URLs registered in the cluster.
@@ -563,28 +413,3 @@ def host_address_changed(observation: HostsObservation, node: NodeReport) -> Ite
         ),
         severity=severity,
     )
-
-
-@rule.talos_node(*FAULTS[Cause.ADDRESS_CHANGED].codes)
-def talos_address_changed(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
-    """Report a Talos node whose addresses differ from its member's peer URLs.
-
-    Peer URLs cannot be changed without quorum (siderolabs/talos#12720, #9075).
-    """
-    status = node.status.value
-    addresses = set(node.advertised_addresses)
-    member = next((member for member in observation.membership if status and member.id == status.member_id), None)
-    if addresses and member is not None and not addresses & {urlsplit(url).hostname for url in member.peer_urls}:
-        yield RuleMatch(
-            "the node's addresses do not match the peer URLs of its etcd member",
-            FAULTS[Cause.ADDRESS_CHANGED].talos_next_step,
-            evidence={"advertised": comma_separated(sorted(addresses)), "peer_urls": comma_separated(member.peer_urls)},
-        )
-
-
-def _format_member(member: Member) -> str:
-    """Format a member as `NAME (ID)`.
-
-    The ID is included because it is needed to remove the member, and because the name may be empty after a reboot.
-    """
-    return f"{member.name or 'unnamed'} ({format_etcd_id(member.id)})"

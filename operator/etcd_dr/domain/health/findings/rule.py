@@ -22,12 +22,9 @@ from etcd_dr.domain.health.control_plane import ControlPlaneObservation, HostsOb
 from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.health.upgrade_facts import UpgradeFacts
-from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, ProbeResult
+from etcd_dr.domain.members.observation import EndpointObservation
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.pods.statefulset import StatefulSet, StatefulSetReport
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.talos.node_state import TalosReport
-from etcd_dr.domain.talos.observation import TalosObservation
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,26 +70,6 @@ class Rule:
                 yield Finding(code.name, severity, match.summary, match.next_step, member, match.evidence, match.about)
 
 
-@dataclass(frozen=True, slots=True)
-class StatefulSetObservation:
-    """Input to the StatefulSet health rules.
-
-    `revision` is the highest revision reported by any member, or None if unknown. `snapshots` is None if the store was
-    not queried.
-    """
-
-    report: StatefulSetReport
-    now: datetime
-    revision: int | None = None
-    snapshots: SnapshotFacts | None = None
-
-    def snapshot_revision_before(self, timestamp: datetime) -> int | None:
-        snapshots = self.snapshots.catalog.snapshots if self.snapshots else ()
-        return next(
-            (snapshot.summary.revision for snapshot in reversed(snapshots) if snapshot.taken_at < timestamp), None
-        )
-
-
 def _single_call(subject: object) -> Iterator[tuple[None, object]]:
     yield None, subject
 
@@ -121,16 +98,6 @@ def _host_calls(observation: HostsObservation) -> Iterator[tuple[str, HostsObser
         yield node.name, observation, node
 
 
-def _talos_node_calls(observation: TalosObservation) -> Iterator[tuple[str, TalosObservation, TalosReport]]:
-    for node in observation.control_planes:
-        yield node.address, observation, node
-
-
-def _talos_machine_calls(observation: TalosObservation) -> Iterator[tuple[str, TalosObservation, TalosReport]]:
-    for node in observation.nodes:
-        yield node.address, observation, node
-
-
 def _store_calls(
     subject: ClusterCheck | ControlPlaneObservation | ReadinessFacts,
 ) -> Iterator[tuple[None, SnapshotFacts, datetime]]:
@@ -141,34 +108,6 @@ def _store_calls(
 def _restore_source_calls(facts: ReadinessFacts) -> Iterator[tuple[None, ReadinessFacts, Snapshot]]:
     if facts.source is not None:
         yield None, facts, facts.source
-
-
-def _statefulset_result(subject: ClusterCheck | HostsObservation) -> ProbeResult[StatefulSetReport]:
-    """Return the result of the StatefulSet query.
-
-    For a `HostsObservation`, returns `NOT_PROBED` if a health check has already evaluated the StatefulSet.
-    """
-    if isinstance(subject, ClusterCheck):
-        return subject.pods
-    return ProbeResult(subject.pods) if subject.quorum is None else NOT_PROBED
-
-
-def _pods_api_calls(subject: ClusterCheck | HostsObservation) -> Iterator[tuple[None, StatefulSetReport | None, str]]:
-    if (result := _statefulset_result(subject)).was_attempted:
-        yield None, result.value, result.failure.message if result.failure else ""
-
-
-def _statefulset_calls(
-    subject: ClusterCheck | HostsObservation,
-) -> Iterator[tuple[None, StatefulSetObservation, StatefulSet]]:
-    report = _statefulset_result(subject).value
-    if report is None or report.statefulset is None:
-        return
-    if isinstance(subject, ClusterCheck):
-        revision = max((status.revision for _, status in subject.view.statuses), default=None)
-        yield None, StatefulSetObservation(report, subject.now, revision, subject.snapshots), report.statefulset
-    else:
-        yield None, StatefulSetObservation(report, subject.taken_at, None, subject.snapshots), report.statefulset
 
 
 cluster = rule_decorator(ClusterCheck)
@@ -183,22 +122,12 @@ readiness = rule_decorator(ReadinessFacts)
 """Calls a `status readiness` rule with `(facts)`."""
 restore_source = rule_decorator(ReadinessFacts, _restore_source_calls)
 """Calls a `status readiness` rule with `(facts, source)` if there is a snapshot to restore."""
-pods_api = rule_decorator((ClusterCheck, HostsObservation), _pods_api_calls)
-"""Calls the rule with `(report, failure)`, even if the StatefulSet query failed."""
-statefulset = rule_decorator((ClusterCheck, HostsObservation), _statefulset_calls)
-"""Calls the rule with `(observation, statefulset)` if the StatefulSet exists."""
 nodes = rule_decorator(ControlPlaneObservation)
 """Calls a `doctor` rule with `(observation)` on any platform."""
 hosts = rule_decorator(HostsObservation)
-"""Calls a `doctor` rule with `(observation)`, except on Talos."""
+"""Calls a `doctor` rule with `(observation)` if the nodes were inspected through a shell."""
 host = rule_decorator(HostsObservation, _host_calls)
-"""Calls a `doctor` rule with `(observation, node)` for each non-Talos node."""
-talos = rule_decorator(TalosObservation)
-"""Calls a `doctor` rule with `(observation)` on Talos."""
-talos_node = rule_decorator(TalosObservation, _talos_node_calls)
-"""Calls the rule with `(observation, node)` for each Talos control plane node."""
-talos_machine = rule_decorator(TalosObservation, _talos_machine_calls)
-"""Calls the rule with `(observation, node)` for each Talos node, including workers."""
+"""Calls a `doctor` rule with `(observation, node)` for each node that was inspected through a shell."""
 
 
 def comma_separated(values: Iterable[object]) -> str:

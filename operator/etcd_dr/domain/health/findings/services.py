@@ -1,6 +1,4 @@
-"""Rules for the etcd process, its ports and its log, and for the kubelet and the container runtime.
-
-On Talos, etcd is a system service and does not depend on the kubelet.
+"""Rules for the etcd process, its ports and its log.
 
 The recognized log messages are defined in domain/health/log_causes.py. Lines from before etcd's last start are normally
 ignored. If etcd is crash looping, they are included, because the log may have been read before the current attempt
@@ -12,33 +10,26 @@ too old according to the node's clock, or if the members' current responses show
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from datetime import datetime, timedelta
-from enum import StrEnum
+from datetime import datetime
 
-from etcd_dr.domain.cluster import Alarm, Member, format_etcd_id
+from etcd_dr.domain.cluster import Alarm, Member
 from etcd_dr.domain.findings import EvidenceValue, FindingCode, Severity
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
+from etcd_dr.domain.health.findings.platforms import load_findings
+from etcd_dr.domain.health.findings.rule import RuleMatch
 from etcd_dr.domain.health.log_causes import (
     CAUSES,
-    IMAGE_PULL_FAILURE,
     LogCause,
     has_served,
     last_startup_error,
     since_last_start,
 )
-from etcd_dr.domain.health.log_times import last_log_time, lines_since
 from etcd_dr.domain.members.observation import to_remote_time
 from etcd_dr.domain.members.urls import url_host_port
-from etcd_dr.domain.nodes.kubelet_crashes import crash_hint
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.talos.advice import talosctl, wipe_etcd_command
-from etcd_dr.domain.talos.node_state import RECOVERABLE_STATES, TalosReport
-from etcd_dr.domain.talos.observation import TalosObservation
-from etcd_dr.domain.text import collapse_whitespace, join_host_port
+from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.hints import ShellCommand, fill_hint, hint
 
 CRASH_LOOP_ATTEMPTS = 2
@@ -124,131 +115,7 @@ def _on_node(node: NodeReport, lines: str) -> str:
     return "\n".join(map(node.command, lines.split("\n")))
 
 
-@rule.talos_node(*CAUSES)
-def talos_etcd_log_causes(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
-    service = node.service("etcd")
-    if service is None or service.is_healthy:
-        return
-    log: Sequence[str] = (node.etcd_log.value or "").splitlines()
-    is_stable = service.state == "Running" and len(service.crashes) < CRASH_LOOP_ATTEMPTS
-    log = since_last_start(log) if is_stable else log
-    member = next((member for member in observation.membership if observation.node_of(member) is node), None)
-    # The `etcd.removed` and `etcd.learner` findings are more detailed than the corresponding log causes.
-    ignored = {"log.removed", *resolved_causes(observation.listed_alarms, member)}
-    if member is not None:
-        ignored.add("log.learner")
-    commands = _talos_hint_commands(node)
-    for cause, lines in find_causes(
-        log, ignored, read_at=to_remote_time(node.clock.value, observation.taken_at), is_stable=is_stable
-    ):
-        yield describe_log_cause(cause, lines, fill_hint(cause.talos_next_step or cause.next_step, commands))
-
-
-def _talos_hint_commands(node: TalosReport) -> dict[str, str]:
-    arguments = {
-        "flags": "get etcdspecs -o yaml",
-        "ls": "ls -l /var/lib/etcd",
-        "ports": "get addresses",
-        "df": "mounts",
-        "certs": "get timestatus",
-        "time": "get timestatus",
-        "iostat": "dashboard",
-        "memory": "memory",
-        "reboot": "reboot",
-    }
-    connect_command = f"openssl s_client -connect {join_host_port(node.host, 2379)} </dev/null"
-    return {name: talosctl(node.host, command) for name, command in arguments.items()} | {
-        "ca": f"{connect_command} | openssl x509 -noout -issuer -dates",
-    }
-
-
-@rule.host(IMAGE_PULL_FAILURE)
-def image_pull_failed(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
-    if node.is_running is not False or not node.expects_etcd_pod:
-        return
-    log = [line for line in node.kubelet_log if "etcd" in line]
-    is_kubelet_running = node.kubelet is not None and node.kubelet.active == "active"
-    if lines := IMAGE_PULL_FAILURE.matching_lines(
-        log, read_at=to_remote_time(node.clock, observation.taken_at), is_running=is_kubelet_running
-    ):
-        images = node.command("crictl images | grep etcd")
-        yield describe_log_cause(
-            IMAGE_PULL_FAILURE,
-            lines,
-            fill_hint(IMAGE_PULL_FAILURE.next_step, {"images": images}),
-            summary="the kubelet cannot pull the etcd image",
-        )
-
-
 _MIN_REPORTED_RESTARTS = 3
-_ACTIVE_STATES = ("active", "reloading")  # The systemd states of a running unit.
-_REMOVED = next(cause for cause in CAUSES if cause.name == "log.removed")
-_LAST_ERROR_WINDOW = timedelta(minutes=10)
-
-
-@rule.host(
-    FindingCode(
-        "host.kubelet",
-        "warning, critical",
-        "Static pods do not start or stop.",
-        "Start the kubelet. While the kubelet is down, existing containers keep running, but static pods cannot be "
-        "started or stopped. If the kubelet stops again, read its log with `journalctl -u kubelet`.",
-        "The output of `systemctl show kubelet`, and the kubelet's journal if the kubelet is down.",
-    )
-)
-def kubelet_down(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
-    unit = node.kubelet
-    if unit is None or observation.platform == "pods" or (unit.exists and unit.active in _ACTIVE_STATES):
-        return
-    problem = (
-        f"the kubelet is not running (state: {unit.active or 'unknown'})"
-        if unit.exists
-        else "the kubelet is not installed"
-    )
-    yield RuleMatch(
-        f"{problem}, so static pods cannot be started or stopped"
-        + (f"; last log message: {last_line(node.kubelet_log)}" if node.kubelet_log else ""),
-        crash_hint(node)
-        or hint(
-            "Restart the kubelet:",
-            ShellCommand(node.command("systemctl unmask kubelet")) if unit.is_masked else None,
-            ShellCommand(node.command("timeout 60 systemctl restart kubelet")),
-        ),
-        evidence={"active": unit.active, "result": unit.result or None, "restarts": unit.restarts},
-        severity=Severity.CRITICAL if node.is_running is False else Severity.WARNING,
-    )
-
-
-@rule.host(
-    FindingCode(
-        "host.runtime",
-        "warning, critical",
-        "crictl hangs, and pods stay in ContainerCreating.",
-        "Restart the container runtime. Running containers survive the restart. The most common cause is a full "
-        "disk under /var/lib.",
-        "The result of `crictl ps` with a timeout, and the systemd units of common container runtimes.",
-    )
-)
-def runtime_down(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
-    units = [unit for unit in node.runtime_units if unit.exists]
-    inactive_units = [unit for unit in units if unit.active not in _ACTIVE_STATES]
-    failure = node.containers.failure
-    is_up = failure is None and (not inactive_units or len(inactive_units) < len(units))
-    if is_up or observation.platform == "pods":
-        return
-    name = next((unit.name for unit in (*inactive_units, *units)), "containerd.service")
-    reason = failure.message if failure is not None else f"{name} is in the {inactive_units[0].active} state"
-    yield RuleMatch(
-        f"the container runtime is not responding: {reason[:200]}",
-        hint(
-            "Existing containers keep running, but new containers cannot start.",
-            hint("Start the runtime:", ShellCommand(node.command(f"systemctl start {name}")))
-            if len(inactive_units) == len(units) > 0
-            else hint("Check the runtime's log:", ShellCommand(node.command(f"journalctl -u {name} -n 50"))),
-        ),
-        evidence={"units": comma_separated(f"{unit.name} {unit.active}" for unit in node.runtime_units) or None},
-        severity=Severity.CRITICAL if node.is_running is False else Severity.WARNING,
-    )
 
 
 @rule.host(
@@ -269,34 +136,24 @@ def runtime_down(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
     ),
 )
 def etcd_down(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
-    if observation.has_kubelet:
-        container = node.container("etcd")
-        should_run = bool(node.etcd_manifests)
-        is_restarting = container is not None and not container.is_running
-        log_command = "tail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log"
-    else:
-        unit = node.unit
-        should_run = (unit is None or unit.exists) and not node.fences
-        is_restarting = unit is not None and unit.active in ("activating", "failed")
-        name = unit.name if unit is not None else "etcd"
-        log_command = f"tail -n 50 {node.log_file}" if node.log_file else f"journalctl -u {name} -n 50"
-    if node.is_running is None or not should_run:
+    supervision = load_findings(observation.platform).etcd_supervision(node)
+    if node.is_running is None or not supervision.should_run:
         return
     attempts = node.restart_count
     last_message = last_startup_error(node.log_tail) or last_line(node.log_tail)
     if node.is_running is False and attempts < _MIN_REPORTED_RESTARTS:
         yield RuleMatch(
             "etcd is not running" + (f"; last log message: {last_message}" if last_message else ""),
-            hint(f"Check the etcd log on {node.name}:", ShellCommand(node.command(log_command))),
+            hint(f"Check the etcd log on {node.name}:", ShellCommand(node.command(supervision.log_command))),
             evidence={"attempts": attempts or None},
             code="etcd.down",
             severity=Severity.WARNING if any(other.is_running for other in observation.nodes) else Severity.CRITICAL,
         )
-    elif attempts >= _MIN_REPORTED_RESTARTS and (node.is_running is False or is_restarting):
+    elif attempts >= _MIN_REPORTED_RESTARTS and (node.is_running is False or supervision.is_restarting):
         yield RuleMatch(
             f"etcd keeps crashing (started {attempts + 1} times)"
             + (f"; last log message: {last_message}" if last_message else ""),
-            hint(f"Check the end of the etcd log on {node.name}:", ShellCommand(node.command(log_command))),
+            hint(f"Check the end of the etcd log on {node.name}:", ShellCommand(node.command(supervision.log_command))),
             evidence={"attempts": attempts},
             code="etcd.restarts",
         )
@@ -358,360 +215,6 @@ def _shares_address(node: NodeReport, urls: Sequence[str], port: int) -> bool:
         hosts |= {"127.0.0.1", "::1"}
     used = node.addresses_by_port.get(port, _WILDCARD_ADDRESSES)
     return not hosts.isdisjoint(used) or not _WILDCARD_ADDRESSES.isdisjoint((*hosts, *used))
-
-
-class _PreparationStage(StrEnum):
-    """The steps that Talos performs before it starts etcd (services/etcd.go, PreFunc).
-
-    The service state is Preparing during all steps, so only the Talos log distinguishes them.
-    """
-
-    UNKNOWN = ""
-    PULLING = "the etcd image is being pulled"
-    CANNOT_PULL = "the etcd image cannot be pulled"
-    RESTORING = "a snapshot is being restored"
-    WAITING = "etcd is waiting to join a cluster or to be bootstrapped"
-
-
-_PREPARATION_MARKER = "service[etcd](Preparing): Running pre state"
-_STAGE_PHRASES = (
-    (_PreparationStage.CANNOT_PULL, "failed to pull image"),
-    (_PreparationStage.RESTORING, "recovering etcd from snapshot"),
-    (_PreparationStage.WAITING, "waiting to join the cluster"),
-    (_PreparationStage.WAITING, "retrying error"),
-)
-
-
-def _preparation_stage(observation: TalosObservation, node: TalosReport) -> tuple[_PreparationStage, str]:
-    """Return the preparation stage of the Talos etcd service and the matching log line.
-
-    Talos pulls the kubelet and etcd images concurrently, so lines about the kubelet image are ignored.
-    """
-    _, start_marker, rest = (node.machined_log.value or "").rpartition(_PREPARATION_MARKER)
-    log: Sequence[str] = rest.splitlines()
-    service = node.service("etcd")
-    since = service.latest_event.at if service is not None and service.latest_event is not None else None
-    if not start_marker and since is not None:  # Allow a margin, because log timestamps may be truncated to the second.
-        log = lines_since(
-            log, since - timedelta(seconds=1), read_at=to_remote_time(node.clock.value, observation.taken_at)
-        )
-    for line in reversed(log):
-        stage = next((stage for stage, phrase in _STAGE_PHRASES if phrase in line and "/kubelet:" not in line), None)
-        if stage is not None:
-            return stage, collapse_whitespace(line)
-    return (_PreparationStage.PULLING if start_marker else _PreparationStage.UNKNOWN), ""
-
-
-@rule.talos(
-    FindingCode(
-        "etcd.not_bootstrapped",
-        "critical",
-        "The etcd service is in the Preparing state on all nodes.",
-        "For a new cluster, run `talosctl bootstrap` on exactly one node. For an existing cluster, run a recovery.",
-        "The service state, the Talos log, and whether /var/lib/etcd is empty.",
-    )
-)
-def not_bootstrapped(observation: TalosObservation) -> Iterator[RuleMatch]:
-    services = [(node, service) for node in observation.control_planes if (service := node.service("etcd")) is not None]
-    is_down_everywhere = all(service.state in RECOVERABLE_STATES for _, service in services)
-    stages = [_preparation_stage(observation, node)[0] for node, service in services if service.state == "Preparing"]
-    if (
-        not services
-        or not is_down_everywhere
-        or any(stage not in (_PreparationStage.WAITING, _PreparationStage.UNKNOWN) for stage in stages)
-    ):
-        return
-    if all(node.has_data is False for node, _ in services):
-        yield RuleMatch(
-            "etcd is not running and has no data on any node, so the cluster was either wiped or never bootstrapped",
-            hint(
-                "If the cluster existed before, plan a recovery:",
-                ShellCommand("etcd-dr restore"),
-                "If this is a new cluster, bootstrap exactly one node:",
-                ShellCommand("talosctl bootstrap"),
-            ),
-            evidence={"nodes": ", ".join(node.host for node, _ in services)},
-        )
-
-
-@rule.talos_node(
-    FindingCode(
-        "etcd.restore_failed",
-        "critical",
-        "The bootstrap request succeeded, but the etcd service is in the Failed state.",
-        "Talos acknowledges a bootstrap request before it restores the snapshot. If a failed restore leaves data "
-        "behind, the next bootstrap fails with AlreadyExists. Wipe the etcd data before you retry.",
-        "The latest event of the etcd service.",
-    ),
-    FindingCode(
-        "etcd.failed",
-        "critical",
-        "The etcd service is in the Failed state.",
-        "The event message shows which operation failed. Check the service log and dmesg for details.",
-        "The latest event of the etcd service.",
-    ),
-)
-def service_failed(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
-    service = node.service("etcd")
-    if service is None or service.latest_event is None or service.state != "Failed":
-        return
-    message = service.latest_event.message
-    has_data = bool(node.has_data)
-    if "recovering from the snapshot" in message or "verifying snapshot" in message:
-        yield RuleMatch(
-            f"the restore failed: {message.partition('pre stage: ')[2] or message}",
-            hint(
-                "Talos does not retry the restore. The failed restore left a data directory that blocks the next "
-                "bootstrap. Wipe the etcd data on this node:",
-                ShellCommand(wipe_etcd_command(node.host, node.wipe_labels)),
-                "Then start again with a verified snapshot:",
-                ShellCommand("etcd-dr restore"),
-            )
-            if has_data
-            else hint(
-                "Talos does not retry the restore. Verify the snapshot:",
-                ShellCommand("etcd-dr snapshot verify latest"),
-                "Then start the recovery again:",
-                ShellCommand("etcd-dr restore"),
-            ),
-            evidence={"has_left_over_data": has_data},
-            code="etcd.restore_failed",
-        )
-    # Other rules cover a join that timed out after 30 minutes, and a service that was stopped by a bootstrap.
-    elif not any(
-        phrase in message for phrase in ("snapshot", "failed to build initial etcd cluster", "context canceled")
-    ):
-        yield RuleMatch(
-            f"etcd failed: {message}",
-            hint("Check the etcd log:", ShellCommand(talosctl(node.host, "logs", "etcd"))),
-            code="etcd.failed",
-        )
-
-
-@rule.talos_node(
-    FindingCode(
-        "etcd.crash_loop",
-        "critical",
-        "etcd crashes and restarts every five seconds.",
-        "Check for invalid extraArgs or data from another cluster.",
-        "The events and the log of the etcd service.",
-    ),
-    FindingCode(
-        "etcd.removed",
-        "warning",
-        "etcd logs `the member has been permanently removed from the cluster`.",
-        "The other members have quorum, so do not run a full recovery. Wipe the etcd data on this node. The node "
-        "then rejoins automatically.",
-        "The etcd log.",
-    ),
-    FindingCode(
-        "etcd.unhealthy",
-        "warning, info",
-        "etcd is running, but its health check fails.",
-        "The Talos health check performs a read that requires quorum. Check for unreachable members first.",
-        "The health status of the etcd service.",
-    ),
-)
-def service_unhealthy(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
-    service = node.service("etcd")
-    if service is None or service.is_healthy:
-        return
-    log = (node.etcd_log.value or "").splitlines()
-    crashes = service.crashes
-    read_at = to_remote_time(node.clock.value, observation.taken_at)
-    if len(crashes) > 1 and (_REMOVED.matching_lines(log, read_at=read_at) or _REMOVED.matches(crashes[-1])):
-        yield RuleMatch(
-            "etcd exits immediately because this member was removed from the cluster",
-            hint(
-                "The other members are not affected. Verify that this member's ID is no longer in the member list. "
-                "Then wipe the etcd data on this node:",
-                ShellCommand(wipe_etcd_command(node.host, node.wipe_labels)),
-            ),
-            evidence={"crashes": len(crashes)},
-            code="etcd.removed",
-        )
-    elif len(crashes) > 1:
-        yield RuleMatch(
-            f"etcd keeps crashing: {_last_error(log, read_at) or crashes[-1]}",
-            hint(
-                "Check the etcd log for signs of invalid cluster.etcd.extraArgs or data from another cluster:",
-                ShellCommand(talosctl(node.host, "logs", "etcd", "--tail", "100")),
-            ),
-            evidence={"crashes": len(crashes)},
-            code="etcd.crash_loop",
-        )
-    elif service.state == "Running" and service.is_healthy is False:
-        summary = f"etcd is running but unhealthy: {service.last_message or 'no reason given'}"
-        explanation = "The health check requires quorum, so check for unreachable nodes first"
-        is_learner = "not supported for learner" in service.last_message
-        if is_learner:
-            if node.status.value is not None and not node.status.value.is_learner:
-                return  # The member was promoted after the last Talos health check, which runs every 20 seconds.
-            summary = "this member is a learner and is reported as unhealthy until it is promoted"
-            explanation = "The health check is a read request that learners reject"
-        yield RuleMatch(
-            summary,
-            hint(
-                f"{explanation}. To view the etcd log, run:",
-                ShellCommand(talosctl(node.host, "logs", "etcd", "--tail", "50")),
-            ),
-            code="etcd.unhealthy",
-            severity=Severity.INFO if is_learner else Severity.WARNING,
-        )
-
-
-def _last_error(log: Sequence[str], read_at: datetime) -> str:
-    """Return the last error message in etcd's log, or an empty string if there is no recent error.
-
-    Errors that were logged long before the last line are ignored, because they did not cause etcd to exit.
-    """
-    last_logged_at = last_log_time(log, read_at=read_at)
-    log = lines_since(log, last_logged_at - _LAST_ERROR_WINDOW, read_at=read_at) if last_logged_at is not None else log
-    lines = [line for line in log if '"level":"fatal"' in line or '"level":"error"' in line]
-    match = re.search(r'"error":"([^"]{1,200})"', lines[-1]) if lines else None
-    return collapse_whitespace(match[1]) if match else ""
-
-
-@rule.talos_node(
-    FindingCode(
-        "etcd.waiting",
-        "warning",
-        "The etcd service stays in the Waiting state.",
-        "Check the condition that the service is waiting for: NTP for `time sync`, the address filter for `etcd "
-        "spec`, the node's addresses for `network`, the disks for `volume`, or the container runtime for `cri`.",
-        "The condition in the latest event of the etcd service.",
-    )
-)
-def service_waiting(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
-    service = node.service("etcd")
-    message = service.latest_event.message if service is not None and service.latest_event is not None else ""
-    if service is None or service.state != "Waiting" or not message.startswith("Waiting for"):
-        return
-    runtime = talosctl(node.host, "service", "cri")
-    addresses = talosctl(node.host, "get", "addresses")
-    hints = {
-        "time sync": hint(
-            "The node's clock is not synchronized. Check NTP:", ShellCommand(talosctl(node.host, "time"))
-        ),
-        "etcd spec": hint(
-            "No address matches cluster.etcd.advertisedSubnets. Compare that setting with the node's addresses:",
-            ShellCommand(addresses),
-        ),
-        "network": hint("The node has no network address yet. Check its addresses:", ShellCommand(addresses)),
-        "volume": hint(
-            "A disk is missing or too small. Check the volumes:",
-            ShellCommand(talosctl(node.host, "get", "volumestatus")),
-        ),
-        "cri": hint("The container runtime has not started. Check its service:", ShellCommand(runtime)),
-    }
-    yield RuleMatch(
-        f"etcd has not started: {message[0].lower()}{message[1:]}",
-        next(
-            (step for phrase, step in hints.items() if phrase in message),
-            hint("Check the container runtime:", ShellCommand(runtime)),
-        ),
-    )
-
-
-@rule.talos_node(
-    FindingCode(
-        "etcd.image",
-        "critical",
-        "The etcd service is in the Preparing state, and Talos logs `failed to pull image`.",
-        "A wiped node must pull the etcd image again. The registry or a mirror must be reachable and contain the "
-        "image.",
-        "The end of the Talos machined log.",
-    ),
-    FindingCode(
-        "etcd.preparing_long",
-        "warning, info",
-        "etcd does not start after a bootstrap.",
-        "A wiped node must pull the etcd image again. In an air-gapped cluster, the registry mirror must contain "
-        "the image.",
-        "The time that the service has spent in the Preparing state, and the Talos machined log.",
-    ),
-)
-def stuck_preparing(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
-    """Report a Talos etcd service that cannot pull its image or is stuck in the Preparing state.
-
-    Bootstrapping clears the service's event history, so earlier states are not available.
-    """
-    service = node.service("etcd")
-    stage, line = _preparation_stage(observation, node)
-    since = service.latest_event.at if service is not None and service.latest_event is not None else None
-    if service is None or since is None or service.state != "Preparing" or stage is _PreparationStage.WAITING:
-        return
-    # The filter removes API calls, which make up most of the machined log.
-    log_command = f"{talosctl(node.host, 'logs', 'machined')} | grep -F '[talos]' | tail"
-    if stage is _PreparationStage.CANNOT_PULL:
-        yield RuleMatch(
-            "etcd cannot start because its image cannot be pulled",
-            hint(
-                "Talos retries automatically. The node needs working DNS, a correct clock, and access to the "
-                "registry or to a mirror that has this exact image (machine.registries.mirrors). Check the Talos "
-                "log:",
-                ShellCommand(log_command),
-            ),
-            evidence={"line": line[-300:]},
-            code="etcd.image",
-        )
-        return
-    minutes = (observation.taken_at - since).total_seconds() / 60
-    was_bootstrap_requested = any("Bootstrap requested" in event.message for event in service.events)
-    if minutes > 3 and (stage is not _PreparationStage.UNKNOWN or was_bootstrap_requested):
-        yield RuleMatch(
-            f"the etcd service has been in the Preparing state for {minutes:.0f} minutes"
-            + (f": {stage}" if stage else ""),
-            hint(
-                "A wiped node pulls the etcd image again, which can take a long time with a slow registry. "
-                "Restoring a large snapshot also takes time. Check the progress in the Talos log:",
-                ShellCommand(log_command),
-            ),
-            evidence={"since": f"{since:%Y-%m-%dT%H:%M:%SZ}"},
-            code="etcd.preparing_long",
-            severity=Severity.INFO if stage is _PreparationStage.RESTORING else Severity.WARNING,
-        )
-
-
-@rule.talos_node(
-    FindingCode(
-        "etcd.not_joined",
-        "warning",
-        "The etcd service is running on some nodes but is in the Preparing state on others.",
-        "Members join one at a time. If no other member is joining, check for an incorrect cluster endpoint or a "
-        "stale member. To find a stale member with the same name, run `talosctl etcd members`.",
-        "The service state, the data directory, and the member list, including learners.",
-    )
-)
-def not_joined(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
-    service = node.service("etcd")
-    if service is None or service.state not in ("Preparing", "Failed") or node.has_data:
-        return
-    if service.state == "Preparing" and _preparation_stage(observation, node)[0] not in (
-        _PreparationStage.WAITING,
-        _PreparationStage.UNKNOWN,
-    ):
-        return
-    etcd_services = (other.service("etcd") for other in observation.control_planes)
-    if not any(other is not None and other.state == "Running" for other in etcd_services):
-        return
-    learner = next((member for member in observation.membership if member.is_learner), None)
-    yield RuleMatch(
-        "etcd has not joined the cluster: "
-        f"{(service.latest_event.message if service.latest_event else '') or service.state}",
-        hint(
-            "Members join one at a time, and another member is still a learner. Wait until it is promoted, then "
-            "check again:",
-            ShellCommand("etcd-dr doctor"),
-        )
-        if learner is not None
-        else hint(
-            "The node cannot find an existing member, or its join request is rejected. Check that the cluster "
-            "endpoint is reachable from this node:",
-            ShellCommand(talosctl(node.host, "get", "endpoints")),
-        ),
-        evidence={"state": service.state, "learner": format_etcd_id(learner.id) if learner else None},
-    )
 
 
 def last_line(log: Iterable[str]) -> str:

@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 from dataclasses import fields
 from importlib import import_module
-from pkgutil import iter_modules
+from pkgutil import walk_packages
 
-from etcd_dr.domain.health import findings
-from etcd_dr.domain.health.doctor import LEGACY_CODES
+from etcd_dr import domain
 from etcd_dr.domain.health.findings.evaluation import RULES, finding_codes
 from etcd_dr.domain.health.findings.rule import Rule
 from etcd_dr.domain.health.readiness_facts import ReadinessFacts
+from etcd_dr.domain.talos.findings.legacy_codes import LEGACY_CODES
 from etcd_dr.domain.thresholds import Thresholds
 from tools.findings_page import (
     PAGE,
@@ -52,7 +52,8 @@ def test_each_code_has_one_definition() -> None:
 
 def test_every_rule_is_registered() -> None:
     """A rule never runs unless its module is listed for the rule's subject."""
-    modules = [import_module(f"{findings.__name__}.{module.name}") for module in iter_modules(findings.__path__)]
+    names = [module.name for module in walk_packages(domain.__path__, f"{domain.__name__}.")]
+    modules = [import_module(name) for name in names if "findings" in name.split(".")]
     defined = {id(rule): rule for module in modules for rule in vars(module).values() if isinstance(rule, Rule)}
     registered = {id(rule) for rules in RULES.values() for rule in rules}
 

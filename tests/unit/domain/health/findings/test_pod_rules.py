@@ -15,6 +15,7 @@ from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.pods.reports import with_statefulset
 from etcd_dr.domain.pods.statefulset import StatefulSetReport
 from etcd_dr.errors import ApiDenied
 from etcd_dr.workflows.pods.observe import PodsObserver
@@ -35,8 +36,8 @@ def replace_volumes(documents: StatefulSetDocuments, *pods: str) -> None:
 def evaluate_with_health_and_doctor(documents: StatefulSetDocuments) -> tuple[Finding, ...]:
     """Return the findings of `status health`, and assert that `doctor` reports the same."""
     report = documents.report()
-    health_findings = evaluate(ClusterCheck(healthy(), pods=ProbeResult(report)))
-    doctor_findings = evaluate(HostsObservation(START_TIME, "pods", (NodeReport("etcd-0", pods=report),)))
+    health_findings = evaluate(ClusterCheck(healthy(), platform_state=ProbeResult(report)))
+    doctor_findings = evaluate(HostsObservation(START_TIME, "pods", (with_statefulset(NodeReport("etcd-0"), report),)))
     assert outlines(doctor_findings) == outlines(health_findings)
     return health_findings
 
@@ -277,7 +278,7 @@ def test_new_pvcs_are_a_warning_only_if_data_is_missing(snapshot_revision: int, 
     documents = StatefulSetDocuments()
     replace_volumes(documents, "etcd-0", "etcd-1")
 
-    findings = evaluate(ClusterCheck(healthy(), snapshots=facts, pods=ProbeResult(documents.report())))
+    findings = evaluate(ClusterCheck(healthy(), snapshots=facts, platform_state=ProbeResult(documents.report())))
 
     assert_finding(findings, "statefulset.began_anew", severity)
 
@@ -286,9 +287,7 @@ def as_pod(node: NodeReport, name: str) -> NodeReport:
     """Return the report without the host information that a temporary utility pod cannot read."""
     blank = NodeReport(name)
     return replace(
-        node,
-        name=name,
-        pods=StatefulSetDocuments().report(),
+        with_statefulset(replace(node, name=name), StatefulSetDocuments().report()),
         fences=(),
         manifests=blank.manifests,
         manifests_dir=blank.manifests_dir,
@@ -298,6 +297,8 @@ def as_pod(node: NodeReport, name: str) -> NodeReport:
         unit=blank.unit,
         listening=blank.listening,
         clock=blank.clock,
+        kubelet=blank.kubelet,
+        runtime_units=blank.runtime_units,
         kubelet_log=blank.kubelet_log,
     )
 
@@ -338,7 +339,7 @@ def test_volumes_are_reread_when_pvcs_change_and_an_api_denial_is_informational(
     assert requested_volumes[2:] == [False, True]
 
     is_denied = True
-    findings = evaluate(ClusterCheck(healthy(), pods=observe()))
+    findings = evaluate(ClusterCheck(healthy(), platform_state=observe()))
     assert requested_volumes[4:] == [False]
     assert len(findings) == 1
     assert_finding(findings, "statefulset.unread", Severity.INFO)

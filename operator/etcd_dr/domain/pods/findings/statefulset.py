@@ -16,11 +16,13 @@ from etcd_dr.domain.clock_skew import format_time_ago
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.findings import FindingCode, Severity
 from etcd_dr.domain.health.control_plane import HostsObservation
-from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.rule import RuleMatch, StatefulSetObservation, comma_separated
+from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated, host
 from etcd_dr.domain.nodes.etcd import parse_flags
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.pods.bitnami import DISASTER_RECOVERY, rolling_update_command
+from etcd_dr.domain.pods.findings import rule
+from etcd_dr.domain.pods.findings.rule import StatefulSetObservation
+from etcd_dr.domain.pods.reports import statefulset_report
 from etcd_dr.domain.pods.statefulset import (
     ABANDONED_ANNOTATION,
     RECOVERY_GATE,
@@ -62,7 +64,7 @@ def _find_released_volumes(report: StatefulSetReport) -> list[Document]:
     return [volume for volume in report.volumes.value or () if volume.get("status", {}).get("phase") == "Released"]
 
 
-@rule.pods_api(
+@rule.api(
     FindingCode(
         "statefulset.unread",
         "info",
@@ -231,7 +233,7 @@ def claim_deleted(observation: StatefulSetObservation, _: StatefulSet) -> Iterat
             )
 
 
-@rule.host(
+@host(
     FindingCode(
         "pod.claim_unseen",
         "warning",
@@ -242,8 +244,9 @@ def claim_deleted(observation: StatefulSetObservation, _: StatefulSet) -> Iterat
     )
 )
 def claim_not_inspected(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
-    if node.pods is not None and node.etcd is not None and node.unknown_reason:
-        events = node.pods.kubectl("get", "events", "--sort-by=.lastTimestamp")
+    report = statefulset_report(node)
+    if report is not None and node.etcd is not None and node.unknown_reason:
+        events = report.kubectl("get", "events", "--sort-by=.lastTimestamp")
         yield RuleMatch(
             f"cannot inspect the member's data: {node.unknown_reason}",
             hint("Check the Kubernetes events:", ShellCommand(events)),

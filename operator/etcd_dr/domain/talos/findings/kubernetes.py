@@ -16,25 +16,21 @@ The hints refer to machine configuration fields. Talos 1.14 and later also accep
 from __future__ import annotations
 
 import re
-import shlex
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import takewhile
 from typing import Any
 
 from etcd_dr.domain.findings import FindingCode, Severity
-from etcd_dr.domain.health.control_plane import HostsObservation
-from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.health.findings.services import MAX_LINE_LENGTH, describe_log_cause
 from etcd_dr.domain.health.log_causes import LogCause
 from etcd_dr.domain.health.log_times import lines_since
 from etcd_dr.domain.members.observation import to_remote_time
-from etcd_dr.domain.members.urls import url_host_port
-from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.talos.advice import RESTART_KUBELET, talosctl
+from etcd_dr.domain.talos.findings import rule
 from etcd_dr.domain.talos.node_state import TalosReport, items_or_empty, mapping_or_empty
 from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.domain.text import collapse_whitespace, format_count, join_host_port, singular_or_plural
@@ -43,104 +39,7 @@ from etcd_dr.hints import ShellCommand, hint
 _CONTROL_PLANE_PODS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 
 
-@rule.host(
-    FindingCode(
-        "apiserver.down",
-        "warning",
-        "kubectl reports `connection refused`.",
-        "kube-apiserver exits if etcd is unreachable, so check etcd first. If there is no log, check the container "
-        "with `crictl ps -a`.",
-        "The kube-apiserver process and container.",
-    )
-)
-def api_server_down(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
-    container = node.container("kube-apiserver")
-    is_down = node.is_apiserver_running is False or (container is not None and not container.is_running)
-    if is_down and any(manifest.pod == "kube-apiserver" for manifest in node.manifests.value or ()):
-        logs = "/var/log/pods/kube-system_kube-apiserver-*/*/*.log"
-        yield RuleMatch(
-            "kube-apiserver is not running",
-            hint(
-                "kube-apiserver cannot run without etcd, so fix any etcd problem first. Then check its log:",
-                ShellCommand(node.command(f"tail -n 30 {logs}")),
-            ),
-            evidence={"attempts": container.attempt if container else None},
-        )
-
-
-@rule.host(
-    FindingCode(
-        "apiserver.flags",
-        "critical",
-        "kube-apiserver exits immediately after its manifest was edited.",
-        "Correct or remove the flag in the manifest.",
-        "The end of the newest kube-apiserver log.",
-    )
-)
-def api_server_flags(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
-    if node.apiserver_flag_error and node.is_apiserver_running is False:
-        path = f"{node.manifests_dir}/kube-apiserver.yaml"
-        yield RuleMatch(
-            f"kube-apiserver rejects its flags: {node.apiserver_flag_error.partition('Error: ')[2][:200]}",
-            hint(
-                f"Correct the flag in {path}. To show the file, run:",
-                ShellCommand(node.command(f"cat {shlex.quote(path)}")),
-            ),
-        )
-
-
-@rule.host(
-    FindingCode(
-        "apiserver.etcd_servers",
-        "critical, warning",
-        "kube-apiserver cannot connect to etcd, although etcd is healthy.",
-        "Correct --etcd-servers on the node. The kubeadm default is the local etcd member at 127.0.0.1:2379.",
-        "The --etcd-servers flag, compared with the members' client URLs.",
-    )
-)
-def etcd_servers(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
-    if node.unknown_reason:
-        return  # The node's etcd settings are unknown, so 127.0.0.1 may be correct.
-    if not node.expects_etcd_pod:
-        return  # An external etcd is often reached through other names or a load balancer.
-    manifest = next((manifest for manifest in node.manifests.value or () if manifest.pod == "kube-apiserver"), None)
-    flag_value = manifest.settings.get("etcd-servers", "") if manifest is not None else ""
-    local_ports = {port for _, port in _parse_addresses(node.etcd.urls("listen-client-urls") if node.etcd else ())}
-    valid_addresses: set[tuple[str, int]] = set()
-    for other in observation.nodes:
-        if other.etcd is not None:
-            valid_addresses |= _parse_addresses(other.etcd.urls("advertise-client-urls"))
-    valid_addresses |= _parse_addresses(url for member in observation.members for url in member.client_urls)
-    if not (local_ports or valid_addresses):
-        return
-    configured = _parse_addresses(url.strip() for url in flag_value.split(","))
-    valid_addresses |= {(host, port) for host in ("127.0.0.1", "localhost", "::1") for port in local_ports}
-    invalid = configured - valid_addresses
-    if invalid:
-        path = f"{node.manifests_dir}/kube-apiserver.yaml"
-        yield RuleMatch(
-            (
-                singular_or_plural(
-                    len(invalid),
-                    "kube-apiserver's --etcd-servers includes an endpoint that does not belong to this etcd cluster: ",
-                    "kube-apiserver's --etcd-servers includes endpoints that do not belong to this etcd cluster: ",
-                )
-            )
-            + comma_separated(join_host_port(host, port) for host, port in sorted(invalid)),
-            hint(
-                f"Correct --etcd-servers in {path} on this node. To show the current value, run:",
-                ShellCommand(node.command(f"grep etcd-servers {shlex.quote(path)}")),
-            ),
-            evidence={"etcd_servers": flag_value},
-            severity=Severity.CRITICAL if invalid == configured else Severity.WARNING,
-        )
-
-
-def _parse_addresses(urls: Iterable[str]) -> set[tuple[str, int]]:
-    return {(host, port) for host, port in map(url_host_port, urls) if port is not None}
-
-
-@rule.talos_node(
+@rule.node(
     FindingCode(
         "kubernetes.static_pods",
         "warning, info",
@@ -165,7 +64,7 @@ def _parse_addresses(urls: Iterable[str]) -> set[tuple[str, int]]:
         "Port 6443 on each node.",
     ),
 )
-def talos_pods(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
+def static_pods(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     service = node.service("etcd")
     if service is None or not service.is_healthy:
         return  # Talos creates the static pods only after etcd is healthy.
@@ -222,7 +121,7 @@ def _is_ready(spec: object) -> bool:
     return not ready or str(ready[0].get("status")) == "True"
 
 
-@rule.talos_node(
+@rule.node(
     FindingCode(
         "kubernetes.foreign_authority",
         "critical",
@@ -249,7 +148,7 @@ def foreign_authority(observation: TalosObservation, node: TalosReport) -> Itera
         )
 
 
-@rule.talos_node(
+@rule.node(
     FindingCode(
         "node.trustd",
         "warning",
@@ -266,7 +165,7 @@ def trustd(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
         )
 
 
-@rule.talos_node(
+@rule.node(
     FindingCode(
         "kubernetes.manifests",
         "info",
@@ -296,7 +195,6 @@ _controller_cause = partial(
 # With --mode=no-reboot, Talos rejects a change that needs a reboot instead of rebooting a control plane node.
 _EDIT_CONFIG_COMMAND = "talosctl -e {node} -n {node} edit machineconfig --mode=no-reboot"
 _REREGISTER_HINT = "If the Node object was deleted by mistake, restart the kubelet to register the node again:"
-
 # In `next_step`, {node} is replaced by the node's address. Each hint lists the checks first and the fix last.
 CONTROLLER_CAUSES: tuple[LogCause, ...] = (
     # internal/app/machined/pkg/controllers/k8s/nodeip.go. Every node logs this during boot until it has an address.
@@ -413,8 +311,6 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
         min_matches=2,
     ),
 )
-
-
 _STARTUP_GRACE_PERIOD = timedelta(minutes=3)
 _RECENT_LOG_WINDOW = timedelta(minutes=2)
 _NOT_REGISTERED = next(cause for cause in CONTROLLER_CAUSES if cause.name == "kubelet.not_registered")
@@ -427,7 +323,7 @@ _SERVING_SIGNER = "kubernetes.io/kubelet-serving"
 _CLIENT_SIGNER = "kubernetes.io/kube-apiserver-client-kubelet"
 
 
-@rule.talos_machine(
+@rule.machine(
     FindingCode(
         "kubelet.down",
         "warning",
@@ -449,7 +345,7 @@ def kubelet_down(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
         )
 
 
-@rule.talos_machine(*CONTROLLER_CAUSES)
+@rule.machine(*CONTROLLER_CAUSES)
 def controller_log_causes(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     is_starting = _is_starting(observation, node)
     has_api = any(other.kubernetes_authority.is_known for other in observation.control_planes)
@@ -532,7 +428,7 @@ def _is_starting(observation: TalosObservation, node: TalosReport) -> bool:
     return started_at is not None and _node_time(observation, node) - started_at < _STARTUP_GRACE_PERIOD
 
 
-@rule.talos_node(
+@rule.node(
     FindingCode(
         "kubelet.pods_refused",
         "critical",
@@ -571,7 +467,7 @@ def rejected_pods(observation: TalosObservation, node: TalosReport) -> Iterator[
         )
 
 
-@rule.talos(
+@rule.cluster(
     FindingCode(
         "kubernetes.node_not_ready",
         "warning, info",
@@ -620,7 +516,7 @@ def _not_ready_reason(observation: TalosObservation, node: TalosReport) -> str:
     return f"the kubelet reports {message!r}" if message else ""
 
 
-@rule.talos(
+@rule.cluster(
     FindingCode(
         "kubernetes.node_missing",
         "warning",
@@ -675,7 +571,7 @@ def _address_of(observation: TalosObservation, name: str) -> str:
     return name
 
 
-@rule.talos(
+@rule.cluster(
     FindingCode(
         "kubernetes.request_waits",
         "warning",
@@ -742,7 +638,7 @@ def _is_within_grace_period(observation: TalosObservation, since: datetime | Non
     return since is not None and observation.taken_at - since < _STARTUP_GRACE_PERIOD
 
 
-@rule.talos(
+@rule.cluster(
     FindingCode(
         "node.worker_silent",
         "warning",
