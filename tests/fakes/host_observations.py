@@ -27,7 +27,6 @@ from etcd_dr.errors import Failure
 from fakes.catalog import catalog_of, snapshot
 from fakes.certificate_chains import issue
 from fakes.etcd_logs import ETCD_LOGS
-from fakes.statefulset import StatefulSetDocuments
 
 NOW = datetime(2026, 8, 20, 12, tzinfo=UTC)
 LAUNCH = LaunchConfig("cp", "/var/lib/etcd", peer_urls=(), client_urls=())
@@ -207,9 +206,6 @@ HOST_EXAMPLES = {
     "host.denied": observe_hosts(node(1), node(2), unreachable_node(3, "node.denied")),
     "host.incomplete": with_third_node(failure=Failure("node.unreachable", "no response"), failed_section="containers"),
     "pod.etcd_missing": with_third_node(manifests=NO_ETCD_POD, misplaced_manifests={"etcd.yaml": ("/root/etcd.yaml",)}),
-    "pod.claim_unseen": with_third_node(
-        unknown_reason="the utility pod has no image", pods=StatefulSetDocuments().report()
-    ),
     "pod.twice": with_third_node(manifests=pod_manifests(3, PodManifest("etcd.yaml.bak", "etcd", "etcd"))),
     "pod.unreadable": with_third_node(manifests=pod_manifests(3, PodManifest("x.yaml", problem="is not YAML"))),
     "pod.other_directory": with_third_node(static_pod_path="/srv/manifests"),

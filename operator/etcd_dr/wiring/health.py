@@ -50,7 +50,7 @@ class HealthWiring:
     doctor_timeout: ClassVar[timedelta] = timedelta(seconds=5)
     """The default timeout for inspecting one node."""
 
-    def make_observer(self, target: Target, context: Context) -> PlatformObserver | None:  # noqa: ARG002 - for subclasses
+    def make_observer(self, target: Target, context: Context) -> PlatformObserver | None:
         """Return the reader of the platform's own state, or None if a health check queries only etcd."""
         return None
 

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import TypeVar
 
 from etcd_dr.domain.findings import Finding, Severity, worst_severity
 from etcd_dr.domain.health.control_plane import ControlPlaneObservation, FailedProbe
 from etcd_dr.domain.text import format_count
+
+_ObservationT = TypeVar("_ObservationT", bound=ControlPlaneObservation)
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +42,12 @@ class DoctorReport:
     def summary(self) -> str:
         problems = [finding for finding in self.findings if finding.severity.rank > Severity.INFO.rank]
         return self.status_line(problems, noun="finding")
+
+    def observation_as(self, kind: type[_ObservationT]) -> _ObservationT:
+        """Return the observation, which must be of the given type."""
+        if not isinstance(self.observation, kind):
+            raise TypeError(f"the report of the {self.platform} platform has no {kind.__name__}")
+        return self.observation
 
     def status_line(self, causes: Sequence[Finding], *, noun: str = "problem") -> str:
         """Return a line that states the first of `causes` and counts the others."""

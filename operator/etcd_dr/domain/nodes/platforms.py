@@ -95,10 +95,10 @@ class Platform:
         """Return the command that restarts etcd on an inspected node, or an empty string if none applies."""
         return f"systemctl restart --no-block {node.unit.name}" if node.unit is not None else ""
 
-    def restart_api_server_command(self, node: NodeReport) -> str:  # noqa: ARG002 - for subclasses
+    def restart_api_server_command(self, node: NodeReport) -> str:
         return self.restart_api_server
 
-    def renew_file_hint(self, node: NodeReport, certificate: HostCertificate) -> str:  # noqa: ARG002 - for subclasses
+    def renew_file_hint(self, node: NodeReport, certificate: HostCertificate) -> str:
         """Return a hint for renewing a certificate file other than a CA."""
         return "Renew the certificate with the same CA and the same names, and save it to the same file."
 
@@ -192,7 +192,7 @@ class Platform:
         `is_implied` means that the user specified only the version.
         """
 
-    def version_rollback_command(self, snapshot_id: str) -> str:  # noqa: ARG002 - for subclasses
+    def version_rollback_command(self, snapshot_id: str) -> str:
         """Return the command that restores a snapshot with its etcd and Kubernetes versions, or an empty string."""
         return ""
 

@@ -34,7 +34,7 @@ class StatefulSetHealthWiring(HealthWiring):
 
         return PodsObserver(read, context.clock)
 
-    def check_permissions(self, target: Target, context: Context) -> tuple[NodeAccess, ...]:  # noqa: ARG002 - overrides
+    def check_permissions(self, target: Target, context: Context) -> tuple[NodeAccess, ...]:
         from etcd_dr.adapters.pods.statefulset import open_statefulset
 
         section = _pods_section(target)

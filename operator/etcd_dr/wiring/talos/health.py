@@ -21,7 +21,7 @@ class TalosHealthWiring(HealthWiring):
     """Inspects the nodes through the Talos API."""
 
     def check_node_access(self, target: Target, context: Context) -> tuple[NodeAccess, ...]:
-        from etcd_dr.workflows.talos.access import check_talos_access
+        from etcd_dr.workflows.talos.access_check import check_talos_access
 
         fleet = talos_nodes(target.require_talos(), context)
         fleet.raise_if_not_admin()
@@ -44,7 +44,7 @@ class TalosHealthWiring(HealthWiring):
         context: Context,
         *,
         endpoints: Collection[str],
-        names: Collection[str | None],  # noqa: ARG002 - the endpoints are the nodes' addresses
+        names: Collection[str | None],
         deadline: float,
     ) -> TalosObservation:
         return inspect_talos_nodes(

@@ -35,11 +35,11 @@ class PlatformFindings:
     def register_rules(self, registry: RuleRegistry) -> None:
         """Add the platform's rules. They run on every platform, and must report nothing if their data is missing."""
 
-    def state_from_nodes(self, nodes: Sequence[NodeReport]) -> ProbeResult[Any]:  # noqa: ARG002 - for subclasses
+    def state_from_nodes(self, nodes: Sequence[NodeReport]) -> ProbeResult[Any]:
         """Return the `ClusterCheck.platform_state` that a node inspection has already read."""
         return NOT_PROBED
 
-    def adapt_health_findings(self, check: ClusterCheck, findings: list[Finding]) -> list[Finding]:  # noqa: ARG002 - for subclasses
+    def adapt_health_findings(self, check: ClusterCheck, findings: list[Finding]) -> list[Finding]:
         """Adapt the findings to `check.platform_state`. Like the rules, this method runs on every platform."""
         return findings
 
@@ -62,11 +62,11 @@ class PlatformFindings:
             log_command=f"tail -n 50 {node.log_file}" if node.log_file else f"journalctl -u {name} -n 50",
         )
 
-    def expiry_warning_share(self, certificate: Certificate, configured_share: float) -> float:  # noqa: ARG002 - for subclasses
+    def expiry_warning_share(self, certificate: Certificate, configured_share: float) -> float:
         """Return the largest share of a certificate's lifetime during which its expiry is reported."""
         return configured_share
 
-    def is_rotated_automatically(self, certificate: HostCertificate) -> bool:  # noqa: ARG002 - for subclasses
+    def is_rotated_automatically(self, certificate: HostCertificate) -> bool:
         """Return whether a certificate file is replaced shortly before it expires, so that no warning is needed."""
         return False
 

@@ -70,7 +70,8 @@ def finding_for(observation: HostsObservation, code: str) -> Finding:
 
 def test_every_host_code_has_an_example() -> None:
     """Codes that the health check also reports are covered by test_every_code_is_tested.py."""
-    assert set(HOST_EXAMPLES) == finding_codes(HostsObservation).keys() - finding_codes(ClusterCheck).keys()
+    elsewhere = finding_codes(ClusterCheck).keys() | {"pod.claim_unseen"}  # See test_pod_rules.py.
+    assert set(HOST_EXAMPLES) == finding_codes(HostsObservation).keys() - elsewhere
 
 
 @pytest.mark.parametrize("code", HOST_EXAMPLES)

@@ -21,7 +21,7 @@ from etcd_dr.errors import ApiDenied
 from etcd_dr.workflows.pods.observe import PodsObserver
 from fakes.catalog import catalog_of, snapshot
 from fakes.clock import START_TIME, FakeClock
-from fakes.host_observations import HOST_EXAMPLES
+from fakes.host_observations import HOST_EXAMPLES, with_third_node
 from fakes.observations import healthy
 from fakes.statefulset import StatefulSetDocuments
 
@@ -303,8 +303,22 @@ def as_pod(node: NodeReport, name: str) -> NodeReport:
     )
 
 
+UNINSPECTED_CLAIM = with_third_node("pods", unknown_reason="the utility pod has no image")
+
+
+def test_a_pvc_that_cannot_be_inspected_is_reported_with_the_reason() -> None:
+    pod = as_pod(UNINSPECTED_CLAIM.nodes[2], "etcd-2")
+
+    findings = evaluate(replace(UNINSPECTED_CLAIM, nodes=(pod,)))
+
+    [finding] = [finding for finding in findings if finding.code == "pod.claim_unseen"]
+    assert (finding.severity, finding.member) == ("warning", "etcd-2")
+    assert "the utility pod has no image" in finding.summary
+    assert "get events" in finding.next_step
+
+
 def test_hints_for_pods_contain_no_host_commands_or_placeholders() -> None:
-    for code, observation in HOST_EXAMPLES.items():
+    for code, observation in (HOST_EXAMPLES | {"pod.claim_unseen": UNINSPECTED_CLAIM}).items():
         nodes = tuple(as_pod(node, f"etcd-{index}") for index, node in enumerate(observation.nodes))
 
         findings = evaluate(replace(observation, platform="pods", nodes=nodes))

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from builders.findings import codes_of, first_finding
-from etcd_dr.documents.doctor import DoctorDocument
+from etcd_dr.documents.talos import talos_doctor_document
 from etcd_dr.domain.cluster import Alarm
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
@@ -588,7 +588,7 @@ def test_listed_learner_is_reported_once() -> None:
 
 def test_even_number_of_voters_keeps_its_former_code() -> None:
     """Scripts depend on this code."""
-    listed: Any = DoctorDocument.of(diagnose(with_all_nodes(members=ProbeResult(MEMBERS_WITH_LEARNER)))).to_dict()[
+    listed: Any = talos_doctor_document(diagnose(with_all_nodes(members=ProbeResult(MEMBERS_WITH_LEARNER)))).to_dict()[
         "findings"
     ]
 

@@ -1,0 +1,52 @@
+"""Renders the nodes that `etcd-dr doctor` has inspected."""
+
+from __future__ import annotations
+
+from etcd_dr.cli.output import Cell, Table, table
+from etcd_dr.cli.platforms import load_cli
+from etcd_dr.documents.common import FindingDocument
+from etcd_dr.documents.doctor import DoctorDocument, HostNodeDocument
+from etcd_dr.domain.health.control_plane import HostsObservation
+from etcd_dr.domain.health.doctor import DoctorReport
+from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.text import format_size
+from etcd_dr.errors import Failure
+
+
+class DoctorOutput:
+    """The output of `doctor` that depends on the platform. By default, the nodes were inspected through a shell."""
+
+    def node_table(self, report: DoctorReport) -> Table:
+        observation = report.observation_as(HostsObservation)
+        headings = ("NODE", "HOST", "ETCD", "MEMBER", "ETCD VERSION", "DB", "DATA")
+        return table(headings, [_host_row(observation, node) for node in observation.nodes], unknown="-")
+
+    def document(self, report: DoctorReport) -> DoctorDocument:
+        observation = report.observation_as(HostsObservation)
+        nodes = [HostNodeDocument.of(node, observation.member_of(node)) for node in observation.nodes]
+        return DoctorDocument.of(report, nodes, map(FindingDocument.of, report.findings))
+
+
+def load_doctor_output(platform: str) -> DoctorOutput:
+    return load_cli(platform, "doctor", DoctorOutput)
+
+
+def access_problem(failure: Failure | None, *, is_reachable: bool) -> str | None:
+    if failure is not None and failure.is_refusal:
+        return "ACCESS REJECTED"
+    return None if is_reachable else "DOWN"
+
+
+def _host_row(observation: HostsObservation, node: NodeReport) -> tuple[Cell, ...]:
+    member = observation.member_of(node)
+    etcd = node.etcd
+    data = node.data
+    return (
+        node.name,
+        node.hostname or access_problem(node.failure, is_reachable=node.is_reachable),
+        {True: "running", False: "DOWN", None: None}[node.is_running],
+        member.label if member is not None else None,
+        (node.etcd_version if etcd is not None else None) or None,
+        format_size(data.database_bytes) if data is not None and data.database_bytes is not None else None,
+        etcd.data_dir if etcd is not None else None,
+    )
