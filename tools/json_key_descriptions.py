@@ -23,10 +23,10 @@ from etcd_dr.domain.keys.undo_jobs import UndoJobStatus
 from etcd_dr.domain.maintenance.plan import DefragmentationBlockReason
 from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.monthly_report.report import ReportVerdict
+from etcd_dr.domain.nodes.owners import OwnerState
 from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome
 from etcd_dr.domain.objects.rules import RestoreApproval
 from etcd_dr.domain.operator.requests import RequestPhase
-from etcd_dr.domain.pods.owners import OwnerState
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus, RtoBasis
 from etcd_dr.domain.readiness.rebuild import RebuildAnswer
 from etcd_dr.domain.readiness.verdict import ReadinessVerdict

@@ -16,7 +16,7 @@ from etcd_dr.documents.base import EtcdId, ExactTimestamp, JsonDocument, Seconds
 from etcd_dr.documents.kit import CheckDocument, CheckResult
 from etcd_dr.documents.rebuild import RebuildStatusDocument
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.pods.owners import OwnerState, OwningController
+from etcd_dr.domain.nodes.owners import OwnerState, OwningController
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     MemberAssessment,

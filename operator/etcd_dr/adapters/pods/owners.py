@@ -22,8 +22,9 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, Protocol
 
+from etcd_dr.domain.nodes.owners import OwnerState, OwningController
 from etcd_dr.domain.pods.bitnami import DISASTER_RECOVERY, PRESTOP, ScriptSetting, rolling_update_command
-from etcd_dr.domain.pods.owners import OwnerState, OwningController, raise_if_not_paused
+from etcd_dr.domain.pods.owners import raise_if_not_paused
 from etcd_dr.domain.pods.statefulset import Document, StatefulSet, StatefulSetReport
 from etcd_dr.errors import ApiDenied, KubernetesError, ResourceMissing
 

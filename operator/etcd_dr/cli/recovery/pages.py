@@ -29,7 +29,7 @@ from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
-from etcd_dr.domain.pods.owners import pause_hints
+from etcd_dr.domain.nodes.owners import pause_hints
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     MemberAssessment,

@@ -19,7 +19,7 @@ from etcd_dr.domain.members.observation import NOT_PROBED, ClockReading, ProbeRe
 from etcd_dr.domain.nodes.api_server_setup import ApiServerSetup
 from etcd_dr.domain.nodes.etcd import ConfigFileFault, DataState, LaunchConfig, MissingDisk
 from etcd_dr.domain.nodes.misplaced_manifests import choose_manifest
-from etcd_dr.domain.pods.owners import OwningController
+from etcd_dr.domain.nodes.owners import OwningController
 from etcd_dr.domain.pods.statefulset import StatefulSetReport
 from etcd_dr.domain.stored_membership import StoredMembers, raft_members_in_log
 from etcd_dr.domain.talos.maintenance import MaintenanceMachine

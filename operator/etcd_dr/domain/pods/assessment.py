@@ -7,8 +7,8 @@ from datetime import timedelta
 
 from etcd_dr.domain.cluster import compute_member_id, quorum_size
 from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.nodes.owners import OwningController
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.pods.owners import OwningController
 from etcd_dr.domain.pods.reports import owning_controllers, statefulset_report
 from etcd_dr.domain.pods.statefulset import StatefulSetReport
 from etcd_dr.domain.recovery.assessment import (

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from etcd_dr.domain.nodes.owners import OwningController
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.pods.owners import OwningController
 from etcd_dr.domain.pods.statefulset import StatefulSetReport
 
 

@@ -24,9 +24,9 @@ from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, 
 from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.domain.nodes.expectations import ControlPlaneFacts
+from etcd_dr.domain.nodes.owners import OwningController
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.pods.owners import OwningController
 from etcd_dr.domain.pods.statefulset import StatefulSetReport
 from etcd_dr.domain.recovery.record_samples import RecordSample
 from etcd_dr.domain.snapshots.catalog import Catalog

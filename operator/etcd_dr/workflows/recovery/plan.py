@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.layout import format_compact_time
-from etcd_dr.domain.pods.owners import pause_hints, resume_hints
+from etcd_dr.domain.nodes.owners import pause_hints, resume_hints
 from etcd_dr.domain.recovery.assessment import (
     MemberVerdict,
 )

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from etcd_dr.adapters.pods.owners import find_owners
-from etcd_dr.domain.pods.owners import OwnerState, raise_if_not_paused, resume_hints
+from etcd_dr.domain.nodes.owners import OwnerState, resume_hints
+from etcd_dr.domain.pods.owners import raise_if_not_paused
 from etcd_dr.errors import ApiDenied, OwnerActive, ResourceMissing
 from fakes.clock import START_TIME
 from fakes.statefulset import Document, StatefulSetDocuments
