@@ -41,6 +41,7 @@ from etcd_dr.errors import NodeFault, NothingPossible, StepFailed
 from etcd_dr.hints import hint_commands
 from etcd_dr.ports.control_plane import POD_NOT_STARTED
 from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.workflows.kubeadm.checks import KubeadmChecks
 from etcd_dr.workflows.recovery.assess import AssessmentResult
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
 from etcd_dr.workflows.recovery.plan import PlanAuthor, plan_recovery, propose_recovery, read_log
@@ -106,7 +107,8 @@ def plan_restore(recovery: RecoveryHarness, *, catalog=None, is_serving: bool = 
     if is_serving:
         serving = tuple(map(as_serving, members))
         result = replace(result, assessment=replace(assessment, members=serving, quorum=QuorumStatus.HELD))
-    return with_version_choice(plan, compare_versions(plan, result, recovery.recovery_ports), options, inputs.snapshots)
+    comparison = compare_versions(plan, result, recovery.recovery_ports, KubeadmChecks().compare_versions)
+    return with_version_choice(plan, comparison, options, inputs.snapshots)
 
 
 def differences(plan: Plan) -> dict:
@@ -398,8 +400,9 @@ def test_refuses_a_rebuild_that_would_install_an_older_version_than_the_data(rec
     inputs = AssessmentInput("prod", "static-pod", now, Observation(now, ()), catalog=ProbeResult(catalog))
     init = InitControlPlane(id="init", phase=99, node="cp1")
     plan = recovery.plan.model_copy(update={"steps": (*recovery.plan.steps, init), "new_machines": {"cp1": "m1"}})
+    result = AssessmentResult(recovery.assessment(), inputs)
 
-    comparison = compare_versions(plan, AssessmentResult(recovery.assessment(), inputs), recovery.recovery_ports)
+    comparison = compare_versions(plan, result, recovery.recovery_ports, KubeadmChecks().compare_versions)
 
     with pytest.raises(NothingPossible, match=r"Kubernetes 1\.32\.0 \(cp1\)"):
         with_version_choice(plan, comparison, PlanOptions(), ())

@@ -15,7 +15,6 @@ from itertools import groupby
 from pathlib import Path
 
 from etcd_dr.cli.output import PageElement, draw, hint_block
-from etcd_dr.cli.pods.block_pods import BLOCKING_EXPLANATION
 from etcd_dr.cli.recovery.pages import (
     as_sentence,
     assessment_page,
@@ -32,23 +31,22 @@ from etcd_dr.cli.recovery.pages import (
     warning_blocks,
     without_node_errors,
 )
+from etcd_dr.cli.recovery.platform import recovery_cli
 from etcd_dr.cli.recovery.progress import show_progress
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.snapshots.parameters import RestorePointOptions
 from etcd_dr.cli.snapshots.selection import parse_choice
-from etcd_dr.cli.talos.new_machines import raise_if_unconfirmed, show_fingerprints
 from etcd_dr.cli.wait_notices import WaitNotices
 from etcd_dr.domain.findings import Finding
-from etcd_dr.domain.kubeadm.machine_findings import MACHINE_WARNINGS
-from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, QuorumStatus, UserDeclaration
+from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, UserDeclaration
 from etcd_dr.domain.recovery.candidate import ROUTINE_REASONS, Ambiguity, Candidate, RestoreAlternative
+from etcd_dr.domain.recovery.check_rules import get_check_rules
 from etcd_dr.domain.recovery.method_choice import undeclared_members
-from etcd_dr.domain.recovery.node_checks import IGNORABLE_CHECKS
+from etcd_dr.domain.recovery.node_checks import ignorable_checks
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import ManualStep
-from etcd_dr.domain.recovery.version_advice import MATCH_VERSION_FLAG, describe_difference
+from etcd_dr.domain.recovery.version_advice import MATCH_VERSION_FLAG, describe_difference, describe_rollback
 from etcd_dr.domain.recovery.version_comparison import VersionComparison
-from etcd_dr.domain.recovery.version_plan import describe_rollback
 from etcd_dr.domain.snapshots.selection import Selector
 from etcd_dr.domain.text import escape_unprintable, format_count, format_timestamp
 from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
@@ -141,15 +139,10 @@ class TerminalDialog:
         with show_progress(None if self._is_quiet else self._prompter.screen, plan, verbose=self._verbose) as progress:
             yield progress
 
-    def ask_to_block_scheduling(self, statefulset: str, *, is_blocked: bool) -> bool:
-        if is_blocked:
-            self._draw(f"Pod scheduling is already blocked for StatefulSet {statefulset}.", BLOCKING_EXPLANATION)
-            return False
-        self._draw(
-            "A StatefulSet starts etcd on an empty PVC within seconds, which can bootstrap an empty cluster.",
-            f"To prevent this, block pod scheduling. {BLOCKING_EXPLANATION}",
-        )
-        question = f"Block pod scheduling for StatefulSet {statefulset} now?"
+    def explain(self, *paragraphs: str) -> None:
+        self._draw(*paragraphs)
+
+    def ask_for_precaution(self, question: str) -> bool:
         return self._prompter.choose(question, ("yes", "no"), default="yes") == "yes"
 
     def ask_for_member_states(self, members: Sequence[MemberAssessment]) -> Mapping[str, UserDeclaration]:
@@ -243,26 +236,18 @@ class TerminalDialog:
 
     def show_warnings(self, plan: Plan, warnings: Sequence[Finding]) -> None:
         # The assessment and the plan have shown everything except the results of checking the nodes.
-        node_checks = (IGNORABLE_CHECKS | MACHINE_WARNINGS) - {difference.code for difference in plan.surroundings}
-        texts = [hint(warning.headline, warning.next_step) for warning in warnings if warning.code in node_checks]
+        codes = ignorable_checks() | get_check_rules(plan.platform).warning_checks
+        codes -= {difference.code for difference in plan.surroundings}
+        texts = [hint(warning.headline, warning.next_step) for warning in warnings if warning.code in codes]
         self._draw(warning_blocks(texts, style="doubtful"))
 
     def confirm_plan(self, plan: Plan) -> None:
+        platform = recovery_cli(plan.platform)
         if self._request.yes:
-            raise_if_unconfirmed(plan, self._session.target)
+            platform.raise_if_unconfirmed(plan, self._session.target)
             return
-        if any(step.kind == "talos-wipe" for step in plan.steps):
-            self._draw(
-                ("This recovery WIPES nodes. A wipe cannot be undone.", "bad"),
-                "The etcd data on those nodes is copied to this machine first. You can resume an interrupted recovery.",
-            )
-            if plan.facts.standing == QuorumStatus.HELD and plan.replaces_viable_cluster:
-                self._draw(("The cluster is running. Writes between the last copy and the wipe are not saved.", "bad"))
-        else:
-            self._draw(
-                "No data directory is deleted. You can interrupt the recovery with Ctrl-C, then resume or abort it."
-            )
-        show_fingerprints(self._prompter.screen, plan.config_steps)
+        self._draw(*platform.describe_risks(plan))
+        platform.show_identities(self._prompter.screen, plan)
         expected = f"{plan.cluster} {plan.short_digest}"
         self._prompter.confirm_by_typing(
             f"To start the recovery, type the cluster name and the plan digest ({expected})", expected

@@ -6,8 +6,9 @@ from collections.abc import Iterator, Sequence
 
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.recovery.journal import StepFacts
-from etcd_dr.domain.recovery.node_checks import EXTERNAL_CA, KMS_PLUGIN
 
+KMS_PLUGIN = "node.kms_plugin"
+EXTERNAL_CA = "rebuild.external_ca"
 KUBELET_SETTINGS = "kubelet settings"
 
 

@@ -7,7 +7,8 @@ pods (kubernetes/kubernetes#127316).
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field
 
 from etcd_dr.domain.kubeadm.former_manifests import advertised_address, is_same_node
 from etcd_dr.domain.kubeadm.kubelet_settings import parse_config_file, parse_kubelet_flags
@@ -16,7 +17,6 @@ from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.installation import KUBELET_CONFIG_FILE, KUBELET_FLAGS_FILE, Installation
 from etcd_dr.domain.recovery.restored_control_plane import RestoredControlPlane
 from etcd_dr.domain.recovery.version_advice import KUBELET_CONFIGURATION, KUBELET_VERSION, group_by_value
-from etcd_dr.domain.recovery.version_comparison import VersionComparison
 from etcd_dr.hints import ShellCommand, hint
 
 KUBELET_NEWER = "kubelet.newer"
@@ -24,16 +24,33 @@ KUBELET_NEWER = "kubelet.newer"
 _MOVED_SETTINGS = frozenset({"containerRuntimeEndpoint", "container-runtime-endpoint"})
 
 
+@dataclass(frozen=True, slots=True)
+class KubeletVersions:
+    """The current versions of the cluster's kubelets.
+
+    Attributes:
+        by_node: The version of each kubelet, or an empty string if it is unknown.
+        unconfirmed: The kubelets whose version comes from a Node object that may be out of date.
+        can_drain: Whether an API server runs on a cluster that has quorum.
+    """
+
+    by_node: Mapping[str, str] = field(default_factory=dict)
+    unconfirmed: frozenset[str] = frozenset()
+    can_drain: bool = False
+
+
 def kubelet_differences(
-    comparison: VersionComparison, *, ignored_checks: Collection[str]
+    restored: RestoredControlPlane,
+    kubelets: KubeletVersions,
+    installations: Mapping[str, Installation],
+    *,
+    ignored_checks: Collection[str],
 ) -> Iterator[EnvironmentDifference]:
     """Yield the differences. `KUBELET_NEWER` blocks the rollback, and is used only if a version is certain."""
-    settings = list(_compare_files(comparison))
-    target = comparison.restored.kubernetes_versions[-1]
-    affected = {
-        node: version for node, version in comparison.kubelets.items() if not version or is_newer(version, target)
-    }
-    certain = {node for node, version in affected.items() if version} - comparison.unconfirmed_kubelets
+    settings = list(_compare_files(restored, installations))
+    target = restored.kubernetes_versions[-1]
+    affected = {node: version for node, version in kubelets.by_node.items() if not version or is_newer(version, target)}
+    certain = {node for node, version in affected.items() if version} - kubelets.unconfirmed
     if affected:
         blocks = bool(certain) and KUBELET_NEWER not in ignored_checks
         versions = group_by_value({node: version or "unknown version" for node, version in affected.items()})
@@ -46,7 +63,7 @@ def kubelet_differences(
                 "Downgrade the newer kubelets before the rollback, one node at a time.",
                 None if is_certain else hint("To check a node, run there:", ShellCommand("kubelet --version")),
                 *(hint(f"In addition, {changed.summary}.", changed.after) for changed in settings if blocks),
-                _downgrade_hint(target, can_drain=comparison.is_api_running),
+                _downgrade_hint(target, can_drain=kubelets.can_drain),
                 "Then run the restore again." if blocks else None,
             ),
             after=hint(
@@ -82,11 +99,13 @@ def _downgrade_hint(target: str, *, can_drain: bool) -> str:
     )
 
 
-def _compare_files(comparison: VersionComparison) -> Iterator[EnvironmentDifference]:
+def _compare_files(
+    restored: RestoredControlPlane, installations: Mapping[str, Installation]
+) -> Iterator[EnvironmentDifference]:
     changes = {
         node: ", ".join(names)
-        for node, installation in comparison.installations.items()
-        if (names := _changed_settings(node, installation, comparison.restored))
+        for node, installation in installations.items()
+        if (names := _changed_settings(node, installation, restored))
     }
     if not changes:
         return

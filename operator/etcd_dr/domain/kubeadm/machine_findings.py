@@ -12,12 +12,14 @@ from etcd_dr.domain.kubeadm.steps import RelaxWebhooks
 from etcd_dr.domain.kubeadm.worker_tasks import format_names
 from etcd_dr.domain.objects.relaxed_webhooks import WebhookExemption
 from etcd_dr.domain.recovery.journal import StepFacts, names_in
-from etcd_dr.domain.recovery.node_checks import COPIED_FILES, WEBHOOK_DEADLOCK, with_override
+from etcd_dr.domain.recovery.node_checks import with_override
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint
 
 RELAX_WEBHOOKS_FLAG = "--relax-webhooks"
+COPIED_FILES = "node.copied_files"
+WEBHOOK_DEADLOCK = "kubernetes.webhook_deadlock"
 _ENDPOINT = "api endpoint"
 _CLOUD_PROVIDER = "cloud provider"
 _WORKERS = "workers"

@@ -30,7 +30,6 @@ from etcd_dr.domain.nodes.duplicate_manifests import find_duplicates
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.needs import nodes_of
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.step_list import insert_steps
 from etcd_dr.domain.recovery.stored_steps import Step
@@ -70,7 +69,7 @@ def with_node_fixes(plan: Plan, nodes: Iterable[NodeReport], *, now: datetime) -
 
 
 def _find_fixes(plan: Plan, node: NodeReport, now: datetime) -> Iterator[_Fix]:
-    own_steps = [step for step in plan.steps if node.name in nodes_of(step)]
+    own_steps = [step for step in plan.steps if node.name in step.affected_nodes]
     if not node.expects_etcd_pod:
         own_steps = [step for step in own_steps if not isinstance(step, steps.StopEtcd | steps.StartEtcd)]
         if not any(isinstance(step, _NEEDS_KUBELET) for step in own_steps):

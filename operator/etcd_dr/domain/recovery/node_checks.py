@@ -13,26 +13,20 @@ from datetime import datetime
 
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.kubeadm.kubelet_advice import KUBELET_NEWER
-from etcd_dr.domain.kubeadm.steps import MoveDuplicateManifests, RenewCertificates, StartStoppedKubelet, SwitchManifests
 from etcd_dr.domain.nodes.environment import ENCRYPTION_FLAG_REMOVED, ENCRYPTION_KEYS_MISSING, EnvironmentDifference
 from etcd_dr.domain.nodes.kubelet_crashes import crash_hint
 from etcd_dr.domain.nodes.report import NodeReport, UnmetNeeds
+from etcd_dr.domain.platforms import PLATFORM_PACKAGES
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from etcd_dr.domain.recovery.needs import CHECKED_FINDINGS, PEER_CERTIFICATES, Needs
+from etcd_dr.domain.recovery.check_rules import get_check_rules
+from etcd_dr.domain.recovery.needs import PEER_CERTIFICATES, Needs
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.recovery.version_advice import VERSION_DIFFERS
-from etcd_dr.domain.talos.config_comparison import BLOCKING_CODES
 from etcd_dr.domain.workloads.impact import DATA_DESTRUCTION_CHECK
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 
-COPIED_FILES = "node.copied_files"
-KMS_PLUGIN = "node.kms_plugin"
-EXTERNAL_CA = "rebuild.external_ca"
-WEBHOOK_DEADLOCK = "kubernetes.webhook_deadlock"
 ETCD_SETTINGS = "node.etcd_settings"
 _PROGRAMS = "node.programs"
 _READ_ONLY = "node.read_only"
@@ -45,25 +39,25 @@ _CODES_BY_REPAIR: Mapping[str, tuple[str, ...]] = {
     Cause.DISK_FULL.value: ("disk.full", "disk.inodes"),
 }
 """The findings that the manual step of a repair must remove."""
-_COMPONENTS_BY_FINDING = {"log.flag_unknown": "etcd", "log.address": "etcd", "apiserver.flags": "kube-apiserver"}
-"""The findings about a component's flags, which no longer apply if its manifest is replaced."""
-IGNORABLE_CHECKS = CHECKED_FINDINGS.union(
-    (_PROGRAMS, _READ_ONLY, _IMAGES, COPIED_FILES, KMS_PLUGIN, EXTERNAL_CA, WEBHOOK_DEADLOCK, DATA_DESTRUCTION_CHECK),
-    (KUBELET_NEWER,),
-    _UNREADABLE_DATA,
-    [ETCD_SETTINGS],
-    BLOCKING_CODES,
-    *_CODES_BY_REPAIR.values(),
-)
+
+
+def ignorable_checks() -> frozenset[str]:
+    """Return the values of `--ignore-check`. They are the same on every platform."""
+    shared = frozenset({_PROGRAMS, _READ_ONLY, _IMAGES, ETCD_SETTINGS, DATA_DESTRUCTION_CHECK, *_UNREADABLE_DATA})
+    platform_rules = map(get_check_rules, PLATFORM_PACKAGES)
+    return shared.union(
+        *_CODES_BY_REPAIR.values(),
+        *(rules.checked_findings | rules.blocking_differences | rules.blocking_checks for rules in platform_rules),
+    )
 
 
 def parse_ignored_checks(values: Iterable[str]) -> tuple[str, ...]:
     names = [name.strip().lower() for name in ",".join(values).split(",") if name.strip()]
-    if unknown := [name for name in names if name not in IGNORABLE_CHECKS]:
+    if unknown := [name for name in names if name not in ignorable_checks()]:
         raise UsageError(
             "there is no such check, or it cannot be ignored",
             subject=f"--ignore-check {unknown[0]}",
-            next_step=f"Specify one of these checks: {', '.join(sorted(IGNORABLE_CHECKS))}.",
+            next_step=f"Specify one of these checks: {', '.join(sorted(ignorable_checks()))}.",
         )
     return tuple(dict.fromkeys(names))
 
@@ -83,8 +77,7 @@ def check_environment(plan: Plan, differences: Iterable[EnvironmentDifference] |
     for difference in plan.surroundings if differences is None else differences:
         if difference.hinders:
             is_fatal = plan.method is RecoveryMethod.RESTORE and difference.code in _UNREADABLE_DATA
-            is_fatal |= plan.platform == "talos" and difference.code in BLOCKING_CODES
-            is_fatal |= difference.code == KUBELET_NEWER
+            is_fatal |= difference.code in get_check_rules(plan.platform).blocking_differences
             severity = Severity.CRITICAL if is_fatal else Severity.WARNING
             advice = difference.before or difference.after
             yield with_override(Finding(difference.code, severity, difference.summary, advice), plan)
@@ -126,11 +119,12 @@ def check_findings(
     plan: Plan, node: NodeReport, needs: Needs, findings: Iterable[Finding], *, now: datetime
 ) -> Iterator[Finding]:
     """Yield the `doctor` findings on a node that concern the plan. Those that block the plan are critical."""
+    rules = get_check_rules(plan.platform)
     node_steps = [step for step in plan.steps if step.node == node.name]
     for finding in findings:
         if finding.member in (None, node.name) and finding.code in needs.findings:
             severity = _severity(finding, plan, node, needs, now)
-            if severity is not None and not _is_fixed(finding, node_steps):
+            if severity is not None and not any(rules.fixes(step, finding) for step in node_steps):
                 yield replace(finding, severity=severity, next_step=_next_step(finding, plan, node))
 
 
@@ -207,25 +201,3 @@ def _is_retried(finding: Finding, node: NodeReport) -> bool:
     if node.kubelet is not None and (node.expects_etcd_pod or finding.code == "apiserver.flags"):
         return node.kubelet.active == "active"
     return node.unit is not None and node.unit.active == "activating"
-
-
-def _is_fixed(finding: Finding, node_steps: Iterable[Step]) -> bool:
-    return any(_fixes(step, finding) for step in node_steps)
-
-
-def _fixes(step: Step, finding: Finding) -> bool:
-    match step:
-        case StartStoppedKubelet():
-            return finding.code == "host.kubelet"
-        case MoveDuplicateManifests():
-            return finding.code == "pod.twice" and finding.about in step.pods
-        case RenewCertificates():
-            return finding.code == "cert.expired" and finding.about in step.names
-        case SwitchManifests():
-            return _COMPONENTS_BY_FINDING.get(finding.code) in step.files
-        case steps.RestoreCompanions():
-            return finding.code.startswith("cert.") and finding.about in step.paths
-        case steps.ReplaceFiles():  # A replaced CA changes the result for the certificates that it has issued.
-            return finding.code.startswith("cert.") and (finding.code != "cert.missing" or finding.about in step.files)
-        case _:
-            return False

@@ -1,4 +1,4 @@
-"""TODO."""
+"""The versions, components and files of the Kubernetes control plane at a restore point."""
 
 from __future__ import annotations
 

@@ -5,54 +5,36 @@ The rules follow the Kubernetes version skew policy (https://kubernetes.io/relea
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 
-from etcd_dr.domain.kubeadm.former_manifests import FormerManifest
 from etcd_dr.domain.kubernetes_version import (
     are_same_versions,
-    image_version,
     minor_number,
     minor_release,
     sorted_versions,
 )
-from etcd_dr.domain.nodes.installation import Installation
-from etcd_dr.domain.nodes.kubernetes_paths import CONTROL_PLANE_COMPONENTS
-from etcd_dr.domain.nodes.report import PodManifest
-from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.assessment import Assessment
+from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.recovery.plan import API_SERVER, Plan
 from etcd_dr.domain.recovery.restored_control_plane import ETCD, RestoredControlPlane
-from etcd_dr.domain.talos.steps import TalosConfigStep
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.hints import hint
 
 RunningVersions = Mapping[str, Mapping[str, str]]
 """The known version of each component, by node."""
+_ROLLBACK_GUIDES = {"k3s": "https://docs.k3s.io/upgrades/roll-back", "rke2": "https://docs.rke2.io/upgrades/roll-back"}
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class VersionComparison:
-    """The versions of a restore point and of the nodes, and the means to make them match.
+    """The versions of a restore point and of the nodes. A platform's subclass knows how to make them match.
 
-    Attributes:
-        installer: `kubeadm`, `talos`, the name of a distribution, or an empty string.
-        manifests: The manifests of the restore point, by node and path. Empty if etcd-dr cannot change the version.
-        obstacle: The reason why there are no `manifests`, unless that reason is the platform.
-        kubelets: The current version of each kubelet, or an empty string if it is unknown.
-        unconfirmed_kubelets: The kubelets whose version comes from a Node object that may be out of date.
-        is_api_running: Whether an API server runs on a cluster that has quorum.
-        new_machine_configs: The configuration that each blank Talos machine receives.
+    `installer` is the program of the distribution that has installed Kubernetes, such as `k3s`, if it is known.
     """
 
     restored: RestoredControlPlane
     running: RunningVersions
     installer: str = ""
-    manifests: Mapping[str, Mapping[str, FormerManifest]] = field(default_factory=dict)
-    obstacle: str = ""
-    installations: Mapping[str, Installation] = field(default_factory=dict)
-    kubelets: Mapping[str, str] = field(default_factory=dict)
-    unconfirmed_kubelets: frozenset[str] = frozenset()
-    is_api_running: bool = False
-    new_machine_configs: tuple[TalosConfigStep, ...] = ()
 
     @property
     def api_server_versions(self) -> tuple[str, ...]:
@@ -89,29 +71,32 @@ class VersionComparison:
             return "An API server must not skip a minor version, because it may no longer read the stored objects."
         return ""
 
+    @property
+    def rollback_files(self) -> Mapping[str, Mapping[str, bytes]]:
+        """The files that `plan_rollback` installs, by node and path. Empty if etcd-dr cannot change the version."""
+        return {}
 
-def controlled_pods(plan: Plan, assessment: Assessment) -> dict[str, dict[str, PodManifest]]:
-    """Return the static pods of the control plane that a plan stops and starts, by node and path."""
-    reports = {member.node: member.node_state.value for member in assessment.members}
-    reports |= {node.node: node.node_state.value for node in assessment.kubernetes.separate_nodes}
-    pods: dict[str, dict[str, PodManifest]] = {}
-    for step in plan.steps:
-        report = reports.get(step.node)
-        if report is None or not isinstance(step, steps.FenceWriters | steps.StopEtcd):
-            continue
-        for pod in report.manifests.value or ():
-            is_stopped = pod.file in report.controlled_manifests and pod.is_etcd == isinstance(step, steps.StopEtcd)
-            if is_stopped and _component(pod) in CONTROL_PLANE_COMPONENTS:
-                pods.setdefault(step.node, {})[f"{report.manifests_dir}/{pod.file}"] = pod
-    return pods
+    def plan_rollback(self, plan: Plan) -> Plan | None:
+        """Return a plan that also installs the version of the restore point, or None if etcd-dr cannot do that."""
+        return None
 
+    def notes(self) -> tuple[EnvironmentDifference, ...]:
+        """Return the remarks for a plan in which no difference was found."""
+        return ()
 
-def pod_versions(pods: Mapping[str, Mapping[str, PodManifest]]) -> RunningVersions:
-    return {
-        node: {_component(pod): version for pod in manifests.values() if (version := image_version(pod.image))}
-        for node, manifests in pods.items()
-    }
+    def match_version_hint(self, *, after_recovery: bool = False) -> str:
+        """Explain how the control plane can get the version of the restore point."""
+        guide = _ROLLBACK_GUIDES.get(self.installer)
+        return hint(
+            f"To return to Kubernetes {self.restored.kubernetes_versions[0]}, stop the control plane, and install that "
+            f"version with {self.installer or 'your installer'} before you restore the data.",
+            f"The procedure is at {guide}." if guide else "",
+        )
 
+    def earlier_snapshot_hint(self, snapshots: Sequence[Snapshot]) -> str:
+        """Suggest another snapshot for a rollback that is not possible with this restore point."""
+        return ""
 
-def _component(pod: PodManifest) -> str:
-    return pod.program if pod.program in CONTROL_PLANE_COMPONENTS else pod.pod
+    def repeat_upgrade_hint(self, version: str, *, opening: str) -> str:
+        """Explain how to upgrade the restored settings and add-ons. The hint continues the sentence in `opening`."""
+        return f"{opening} repeat the upgrade to Kubernetes {version} with {self.installer or 'your installer'}."

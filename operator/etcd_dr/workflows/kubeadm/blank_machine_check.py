@@ -45,6 +45,7 @@ from etcd_dr.workflows.kubeadm.access import (
     CONFIG_FILE,
     Files,
     fit_kubelet,
+    kubeadm_node,
     read_node_files,
     run_kubeadm,
     shared_files,
@@ -221,7 +222,7 @@ def _format_edits(edits: Iterable[tuple[str, Sequence[str]]]) -> str:
 
 
 def _check_machine(machine: KubeadmMachine, blueprint: Blueprint, execution: RecoveryExecution) -> _CheckedMachine:
-    node = execution.kubeadm_node(machine.node)
+    node = kubeadm_node(execution, machine.node)
     deadline = execution.limits.node_deadline
     step = blueprint.step
     version = run_kubeadm(execution, machine.node, "version", "-o", "short")
@@ -249,7 +250,7 @@ def _generate_manifests(
     machine: KubeadmMachine, registration: NodeRegistration, blueprint: Blueprint, execution: RecoveryExecution
 ) -> dict[str, bytes]:
     """Save the machine's configuration, run kubeadm's preflight checks, and return the manifests of a dry run."""
-    node = execution.kubeadm_node(machine.node)
+    node = kubeadm_node(execution, machine.node)
     recovery_id = execution.recovery_id
     deadline = execution.limits.node_deadline
     node.delete_work_files([PATCHES_DIRECTORY, _DRY_RUN_DIRECTORY], recovery_id=recovery_id, deadline=deadline)
@@ -305,6 +306,6 @@ def _save_patches(
             kubelet_config, default=str
         ).encode()
     if patches:
-        node = execution.kubeadm_node(machine.node)
+        node = kubeadm_node(execution, machine.node)
         node.write_work_files(patches, recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline)
     return edits

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.readiness.kit import failed_check, passed_check
-from etcd_dr.domain.recovery.node_checks import IGNORABLE_CHECKS
+from etcd_dr.domain.recovery.node_checks import ignorable_checks
 from etcd_dr.errors import Cancelled, CheckFailed, EtcdDrError
 from etcd_dr.hints import hint
 
@@ -57,7 +57,7 @@ class CheckResults:
 
 
 def _with_override_hint(check: Finding) -> Finding:
-    if check.severity is not Severity.CRITICAL or check.code not in IGNORABLE_CHECKS:
+    if check.severity is not Severity.CRITICAL or check.code not in ignorable_checks():
         return check
     return replace(
         check, next_step=hint(check.next_step, f"To skip this check, start again with --ignore-check {check.code}.")

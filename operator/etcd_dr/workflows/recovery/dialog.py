@@ -20,6 +20,7 @@ from etcd_dr.domain.recovery.version_comparison import VersionComparison
 from etcd_dr.domain.snapshots.selection import Selector
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.workflows.recovery.overview import RecoveryOverview
+from etcd_dr.workflows.recovery.platform_checks import PlatformDialog
 
 CANCELED_WITHOUT_CHANGES = "the recovery was canceled before any changes were made"
 
@@ -67,7 +68,7 @@ class PlanningDialog(Protocol):
         """Return whether the control plane should return to the version of the restore point."""
 
 
-class RecoveryDialog(PlanningDialog, Protocol):
+class RecoveryDialog(PlanningDialog, PlatformDialog, Protocol):
     """The methods named `ask_*` and `confirm_*` raise Cancelled if the user quits or declines."""
 
     def show_assessment(self, overview: RecoveryOverview) -> None: ...
@@ -81,8 +82,6 @@ class RecoveryDialog(PlanningDialog, Protocol):
     def show_warnings(self, plan: Plan, warnings: Sequence[Finding]) -> None: ...
 
     def show_progress(self, plan: Plan) -> AbstractContextManager[RecoveryProgress]: ...
-
-    def ask_to_block_scheduling(self, statefulset: str, *, is_blocked: bool) -> bool: ...
 
     def ask_for_member_states(self, members: Sequence[MemberAssessment]) -> Mapping[str, UserDeclaration]: ...
 
@@ -100,9 +99,6 @@ class RecoveryDialog(PlanningDialog, Protocol):
         """Return whether the Nodes that were removed after the restore point should stay deleted."""
 
     def confirm_flags(self, candidate: Candidate) -> None: ...
-
-    def ask_for_flag(self, flag: str, *, is_required: bool) -> bool:
-        """Return whether the user agrees to a flag. Declining cancels the recovery only if the flag is required."""
 
     def confirm_plan(self, plan: Plan) -> None: ...
 

@@ -44,9 +44,7 @@ def check_inputs(selection: Selection, request: RestoreRequest, checks: CheckRes
         checks.add(*_check_node_access(selection), _check_etcd_api(assessment))
     if method.way in (RecoveryMethod.RESTORE, RecoveryMethod.REBUILD) and assessment.server is None:
         _check_tools(selection, checks)
-        if assessment.is_talos:
-            with checks.attempt("talosconfig", passed="the credentials have the os:admin role"):
-                session.toolset().fleet.raise_if_not_admin()
+        session.platform_checks.check_credentials(checks)
 
 
 def _check_backup(selection: Selection, checks: CheckResults) -> None:
@@ -103,8 +101,9 @@ def _check_node_access(selection: Selection) -> Iterator[Finding]:
     names_by_problem: dict[str, list[str]] = {}
     advice: dict[str, str] = {}
     for member in assessment.members:
-        if (talos_check := _describe_talos_node(member)) is not None:
-            yield talos_check
+        if access := selection.session.platform_checks.describe_api_access(member.node_state.value):
+            yield passed_check(f"node {member.node}", access)
+            continue
         is_given_up = member.verdict is MemberVerdict.SAID_LOST or member.name in replaced
         if (member.is_new_machine or not is_given_up) and (problem := _find_access_problem(member)) is not None:
             summary, next_step = problem
@@ -115,13 +114,6 @@ def _check_node_access(selection: Selection) -> Iterator[Finding]:
         yield build_check(f"node {', '.join(names)}", summary, advice[summary])
 
 
-def _describe_talos_node(member: MemberAssessment) -> Finding | None:
-    report = member.node_state.value
-    if report is not None and report.maintenance is not None:
-        return passed_check(f"node {member.node}", f"maintenance mode, fingerprint {report.maintenance.fingerprint}")
-    return passed_check(f"node {member.node}", "the Talos API responds") if member.talos is not None else None
-
-
 def _find_access_problem(member: MemberAssessment) -> tuple[str, str] | None:
     report = member.node_state.value
     failure = member.node_state.failure
@@ -129,7 +121,7 @@ def _find_access_problem(member: MemberAssessment) -> tuple[str, str] | None:
         return "no node was found for this member", "Specify every node with --ssh-node ADDRESS."
     if report is None:
         return (failure.message, failure.next_step) if failure else ("the node was not inspected", "")
-    if member.launch is None and report.talos is None and report.maintenance is None:
+    if member.launch is None:
         advice = report.launch_advice or hint("Check the node:", ShellCommand("etcd-dr doctor"))
         return report.unknown_launch_message, advice
     return None

@@ -17,14 +17,11 @@ from etcd_dr.domain.recovery.method_order import is_serving_without_data_loss, m
 from etcd_dr.domain.recovery.planner import build_no_method_error
 from etcd_dr.errors import Cancelled, EtcdDrError, NothingPossible, RecoveryLocked
 from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
-from etcd_dr.ports.control_plane import SchedulingBlocker
 from etcd_dr.workflows.recovery.dialog import CANCELED_WITHOUT_CHANGES, RecoveryDialog, RestoreRequest
 from etcd_dr.workflows.recovery.overview import RecoveryOverview
-from etcd_dr.workflows.recovery.run import unblock_scheduling
 from etcd_dr.workflows.recovery.session import RecoverySession
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
-_BLOCK_TIMEOUT_SECONDS = 120.0
 _INSPECTION = "inspect the members, the nodes and the store. A machine that is down must time out"
 
 
@@ -54,21 +51,14 @@ class Selection:
         return replace(self, overview=overview, choice=choice, method=method)
 
 
-def offer_to_block_scheduling(
+def offer_precautions(
     session: RecoverySession, request: RestoreRequest, dialog: RecoveryDialog, cleanup: ExitStack
 ) -> None:
-    """Offer to keep a StatefulSet from starting etcd on empty volumes while the user decides."""
-    plane = session.control_plane
-    if not request.is_interactive or not isinstance(plane, SchedulingBlocker):
-        return
-    is_wanted = dialog.ask_to_block_scheduling(session.statefulset_name, is_blocked=session.is_statefulset_held())
-    if is_wanted and plane.hold(stops_failing=True, deadline=_BLOCK_TIMEOUT_SECONDS):
-        cleanup.callback(_unblock_scheduling, session)
-
-
-def _unblock_scheduling(session: RecoverySession) -> None:
-    for warning in unblock_scheduling(session.control_plane):
-        session.warn(session.complete_commands(warning))
+    """Offer to keep the platform from making the failure worse while the user decides."""
+    if request.is_interactive:
+        session.platform_checks.offer_precautions(
+            session.control_plane, dialog, cleanup, warn=lambda text: session.warn(session.complete_commands(text))
+        )
 
 
 def inspect_cluster(session: RecoverySession, request: RestoreRequest, dialog: RecoveryDialog) -> RecoveryOverview:

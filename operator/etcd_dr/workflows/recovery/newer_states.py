@@ -12,7 +12,6 @@ from etcd_dr.domain.changes.change_log import RestorePoint
 from etcd_dr.domain.recovery.source_choice import end_of_log
 from etcd_dr.domain.recovery.steps import ComparedMember, ProtectWorkloads
 from etcd_dr.domain.snapshots.revision_bump import revision_of
-from etcd_dr.domain.talos.node_state import DATABASE_FILE
 from etcd_dr.domain.text import format_timestamp
 from etcd_dr.errors import EtcdError
 from etcd_dr.ports.files import PartialFile
@@ -20,7 +19,6 @@ from etcd_dr.workflows.changes.build import apply_changes
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.pinning import pin_by_name
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.source_data import read_talos_file
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.transfer import read_plain, receive_stream
 
@@ -104,12 +102,7 @@ def _download_member(member: ComparedMember, execution: RecoveryExecution, file:
             return
         file.clear()
     with execution.context.phase(f"copying from {member.node}"):
-        if execution.ports.talos is not None:
-            with execution.talos(member.node) as node:
-                read_talos_file(execution, node, DATABASE_FILE, write)
-        else:
-            tracked = execution.context.track_writes(write)
-            execution.node(member.node).read_database(tracked, deadline=execution.limits.copy_deadline())
+        execution.read_database(member.node, write)
 
 
 def _stream_member(member: ComparedMember, execution: RecoveryExecution, write: _Write) -> None:

@@ -7,58 +7,35 @@ future recovery, which then uses their results instead of downloading the snapsh
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from etcd_dr.concurrency import run_all
 from etcd_dr.domain.findings import Finding
-from etcd_dr.domain.kubeadm.machine_findings import describe_machines
-from etcd_dr.domain.kubeadm.steps import CheckMachines
-from etcd_dr.domain.readiness.kit import passed_check, skipped_check, warning_check
+from etcd_dr.domain.readiness.kit import passed_check, warning_check
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, StepFacts
 from etcd_dr.domain.recovery.node_checks import check_environment
-from etcd_dr.domain.recovery.past_failures import DataFault
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.stored_steps import Step
-from etcd_dr.domain.talos.steps import TalosCheckConfig, TalosCompareConfigs, TalosPreflight
 from etcd_dr.domain.text import format_count
-from etcd_dr.errors import EtcdDrError
-from etcd_dr.hints import ShellCommand, combine_problems, hint
+from etcd_dr.hints import combine_problems
 from etcd_dr.ports.context import Clock
 from etcd_dr.workflows.journal.store import JournalRecorder
-from etcd_dr.workflows.kubeadm import blank_machine_check as machine_check
-from etcd_dr.workflows.recovery import preflight, source_data
+from etcd_dr.workflows.recovery import source_data
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.dialog import PlanningDialog, RestoreRequest
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.handlers import check_platform_supports
 from etcd_dr.workflows.recovery.input_checks import check_inputs
 from etcd_dr.workflows.recovery.method_selection import Selection
-from etcd_dr.workflows.recovery.run_steps import run_step
+from etcd_dr.workflows.recovery.read_only_steps import CheckRun
 from etcd_dr.workflows.recovery.session import RecoverySession
 from etcd_dr.workflows.recovery.workload_preview import needs_preview, preview_workloads
-from etcd_dr.workflows.talos import config_check as talos_config_check
 
 _FRESH_SECONDS = 60.0
 """How long the result of checking a node can be used. The user may leave the confirmation prompt open for hours."""
 _PLANNING = "compare the nodes with the plan"
-_SECRETS_CHECK = "secrets"
-_CHECKS: Mapping[type[steps.PlanStep], tuple[str, str]] = {
-    TalosPreflight: ("nodes", "every node is a control-plane node and accepts the os:admin role"),
-    steps.FetchSnapshot: ("snapshot", "the checksum and all database pages are valid"),
-    CheckMachines: ("kubeadm", "kubeadm can set up the new machines"),
-}
-"""The name of each read-only step in the list of checks, and its description if it has passed."""
-_LATER_CHECKS: Mapping[type[steps.PlanStep], tuple[str, str]] = {
-    steps.FetchSurvivor: ("member data", "the recovery verifies the member's database before it replaces any data"),
-    TalosCheckConfig: (
-        "machine configuration",
-        "it contains the cluster's secrets, so the machines validate it only after you have confirmed the plan",
-    ),
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +46,10 @@ class CheckedSteps:
     download_id: str = ""
     snapshot_file: Path | None = None
     finished_at: float = 0.0
-    machine_facts: StepFacts | None = None
+
+    @property
+    def facts(self) -> Mapping[str, StepFacts]:
+        return {step_id: entry.facts for step_id, entry in self.entries.items()}
 
     def still_valid(self, clock: Clock) -> Mapping[str, JournalEntry]:
         is_fresh = clock.monotonic() - self.finished_at <= _FRESH_SECONDS
@@ -86,8 +66,7 @@ def make_checked_plan(
         return None, CheckedSteps()
     dialog.show_plan(plan)
     checked = check_plan(selection.session, plan, checks, dialog, cleanup)
-    if checked.machine_facts is not None:
-        checks.add(*describe_machines(checked.machine_facts, plan, can_ask=not request.yes))
+    checks.add(*selection.session.platform_checks.review_results(plan, checked.facts, can_ask=not request.yes))
     return add_consequences(selection, plan, checked, dialog), checked
 
 
@@ -108,7 +87,7 @@ def make_plan(
             request.is_interactive
             and not options.match_snapshot_version
             and draft.versions
-            and draft.versions.manifests
+            and draft.versions.rollback_files
         ):
             options = replace(options, match_snapshot_version=dialog.ask_to_match_version(draft.versions))
         with dialog.waiting_for(_PLANNING):
@@ -149,15 +128,12 @@ def check_plan(
             execution = RecoveryExecution(
                 plan, ports, workspace, JournalRecorder(plan, None, ports.context, by=session.author)
             )
+            run = CheckRun(execution, checks, cleanup)
+            step_checks = session.platform_checks.step_checks()
             for step in plan.steps:
-                if type(step) in _LATER_CHECKS:
-                    checks.add(skipped_check(*_LATER_CHECKS[type(step)]))
-                elif isinstance(step, TalosCompareConfigs):
+                if (check := step_checks.get(type(step))) is not None:
                     with dialog.waiting_for(step.title):
-                        _compare_configs(step, execution, checks)
-                elif isinstance(step, steps.Preflight) or (type(step) in _CHECKS and not checks.failures):
-                    with dialog.waiting_for(step.title):
-                        _run_check(step, execution, checks, cleanup)
+                        check(step, run)
             return _checked_steps(execution)
     return CheckedSteps()
 
@@ -172,68 +148,10 @@ def add_consequences(selection: Selection, plan: Plan, checked: CheckedSteps, di
         return preview_workloads(plan, selection.overview.assessment, options, ports, is_fetched=True)
 
 
-def _run_check(step: Step, execution: RecoveryExecution, checks: CheckResults, cleanup: ExitStack) -> None:
-    if isinstance(step, steps.Preflight):
-        facts = preflight.check_needs(step, execution, checks)
-        execution.recorder.write(EntryKind.DONE, step=step, facts=facts)
-        return
-    if isinstance(step, TalosPreflight):
-        preflight.check_this_machine(step, execution, checks)
-    name, passed = _CHECKS[type(step)]
-    with checks.attempt(name, passed=passed):
-        if isinstance(step, CheckMachines):
-            cleanup.callback(run_all, lambda machine: _delete_work_directory(machine.node, execution), step.machines)
-            execution.recorder.write(EntryKind.DONE, step=step, facts=machine_check.inspect_machines(step, execution))
-        elif not checks.failures and (error := run_step(step, execution)) is not None:
-            if checks.raises and any(fault in error.context for fault in DataFault):
-                _remember_bad_data(execution, error)
-            raise error
-    if isinstance(step, TalosPreflight) and step.target and not checks.failures:
-        checks.add(passed_check("bootstrap", f"{step.target} can bootstrap etcd"))
-
-
-def _compare_configs(step: TalosCompareConfigs, execution: RecoveryExecution, checks: CheckResults) -> None:
-    if checks.failures:
-        return
-    if execution.plan.method is RecoveryMethod.REBUILD:
-        checks.add(skipped_check(_SECRETS_CHECK, "the recovery tests the keys on the member's data before any wipe"))
-        return
-    with checks.attempt(_SECRETS_CHECK):
-        facts = talos_config_check.check_configs(step, execution, checks)
-        execution.recorder.write(EntryKind.DONE, step=step, facts=facts)
-        if not facts["differences"]:
-            tested = ", and they decrypt the sampled Secrets" if facts["sampled_secrets"] else ""
-            checks.add(passed_check(_SECRETS_CHECK, f"no difference was found in the nodes' CAs and keys{tested}"))
-
-
-def _remember_bad_data(execution: RecoveryExecution, error: EtcdDrError) -> None:
-    """Store the attempt as an aborted recovery, from which the next plan learns to avoid this data."""
-    execution.recorder.write(EntryKind.ABORTED, detail="the recovery was not started, because a check failed")
-    with suppress(EtcdDrError):
-        execution.ports.journal.create(execution.plan)
-        for entry in execution.recorder.entries:
-            execution.ports.journal.append(entry)
-        error.next_step = hint(
-            "Start again. The new plan takes this failure into account:", ShellCommand("etcd-dr restore")
-        )
-
-
-def _delete_work_directory(node: str, execution: RecoveryExecution) -> None:
-    with suppress(EtcdDrError):  # The directory contains no keys, and does not keep the machine from being blank.
-        deadline = execution.limits.call_deadline
-        execution.kubeadm_node(node).delete_work_directory(recovery_id=execution.recovery_id, deadline=deadline)
-
-
 def _checked_steps(execution: RecoveryExecution) -> CheckedSteps:
     entries = {entry.step: entry for entry in execution.recorder.entries if entry.kind is EntryKind.DONE}
     download_id = next((step.id for step in execution.plan.steps if isinstance(step, steps.FetchSnapshot)), "")
     source = execution.plan.source
     is_unmodified = download_id in entries and source and entries[download_id].facts["digest"] == source.plain_digest
     snapshot_file = source_data.source_file(execution) if is_unmodified else None
-    return CheckedSteps(
-        entries,
-        download_id,
-        snapshot_file,
-        execution.context.clock.monotonic(),
-        execution.facts_of(CheckMachines),
-    )
+    return CheckedSteps(entries, download_id, snapshot_file, execution.context.clock.monotonic())

@@ -15,10 +15,9 @@ from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.readiness.kit import passed_check, skipped_check
 from etcd_dr.domain.recovery import node_checks, steps
-from etcd_dr.domain.recovery.check_rules import needs_by_node
+from etcd_dr.domain.recovery.check_rules import get_check_rules, needs_by_node
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.needs import Needs
-from etcd_dr.domain.talos.steps import TalosPreflight
 from etcd_dr.domain.text import format_size
 from etcd_dr.errors import EtcdDrError, LocalStorageFull, NodeError, NodeFault
 from etcd_dr.hints import hint
@@ -54,9 +53,7 @@ def check_needs(step: steps.Preflight, execution: RecoveryExecution, checks: Che
     return facts
 
 
-def check_this_machine(
-    step: steps.Preflight | TalosPreflight, execution: RecoveryExecution, checks: CheckResults
-) -> StepFacts:
+def check_this_machine(step: steps.PreflightStep, execution: RecoveryExecution, checks: CheckResults) -> StepFacts:
     """Check the store, the restore tool and the local disk space, and return the tool's version."""
     facts: StepFacts = {}
     with checks.attempt("journal"):
@@ -185,7 +182,7 @@ def _check_node(
     trial = try_etcd_settings(report.name, plan.steps, execution)
     if trial is not None and trial.is_accepted is not None:
         findings = tuple(finding for finding in findings if finding.code not in LOG_FINDINGS)
-    is_blank = report.name in plan.new_machines and any(step.kind == "check-machines" for step in plan.steps)
+    is_blank = report.name in get_check_rules(plan.platform).blank_nodes(plan)
     if not is_deferred and not is_blank:
         yield from node_checks.check_findings(plan, report, needs, findings, now=execution.context.clock.now())
     yield from describe_trial(report.name, trial, execution)

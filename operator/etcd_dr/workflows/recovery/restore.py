@@ -7,12 +7,6 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 
 from etcd_dr.domain.findings import Finding
-from etcd_dr.domain.kubeadm.machine_findings import (
-    RELAX_WEBHOOKS_FLAG,
-    is_deadlock_certain,
-    needs_consent,
-)
-from etcd_dr.domain.kubeadm.machine_plan import with_webhook_steps
 from etcd_dr.domain.readiness.kit import skipped_check
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.node_checks import check_environment
@@ -23,11 +17,8 @@ from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.dialog import RecoveryDialog, RestoreRequest
 from etcd_dr.workflows.recovery.dry_run_record import record_dry_run
-from etcd_dr.workflows.recovery.method_selection import choose_method, inspect_cluster, offer_to_block_scheduling
-from etcd_dr.workflows.recovery.plan_checks import (
-    CheckedSteps,
-    make_checked_plan,
-)
+from etcd_dr.workflows.recovery.method_selection import choose_method, inspect_cluster, offer_precautions
+from etcd_dr.workflows.recovery.plan_checks import CheckedSteps, make_checked_plan
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, run_plan
 from etcd_dr.workflows.recovery.session import RecoverySession
 
@@ -52,7 +43,7 @@ def restore_cluster(
     """
     checks = CheckResults(raises=not request.is_dry_run)
     with ExitStack() as unless_confirmed, ExitStack() as unless_started:
-        offer_to_block_scheduling(session, request, dialog, unless_confirmed)
+        offer_precautions(session, request, dialog, unless_confirmed)
         overview = inspect_cluster(session, request, dialog)
         selection = choose_method(session, overview, request, dialog)
         if selection is None:
@@ -66,21 +57,19 @@ def restore_cluster(
             return RestoreChecks(checks.findings, verified, snapshots, plan.workloads if plan is not None else None)
         dialog.show_consequences(plan)
         dialog.show_warnings(plan, checks.warnings)
-        plan = _obtain_consent(plan, checked, request, dialog)
+        plan = _obtain_consent(session, plan, checked, request, dialog)
         unless_confirmed.pop_all()
         return _execute(selection.session, plan, checked, request, dialog, on_start=unless_started.pop_all)
 
 
-def _obtain_consent(plan: Plan, checked: CheckedSteps, request: RestoreRequest, dialog: RecoveryDialog) -> Plan:
+def _obtain_consent(
+    session: RecoverySession, plan: Plan, checked: CheckedSteps, request: RestoreRequest, dialog: RecoveryDialog
+) -> Plan:
     """Return the confirmed plan, with the optional changes to which the user has agreed."""
     if request.yes:
         require_no_destruction(plan)
     else:
-        facts = checked.machine_facts or {}
-        if needs_consent(facts, plan) and dialog.ask_for_flag(
-            RELAX_WEBHOOKS_FLAG, is_required=is_deadlock_certain(facts)
-        ):
-            plan = plan.model_copy(update={"steps": with_webhook_steps(plan.steps)})
+        plan = session.platform_checks.obtain_consent(plan, checked.facts, dialog)
         if (nodes := deletable_nodes(plan)) and dialog.ask_to_delete_nodes(nodes):
             plan = with_deleted_nodes(plan, nodes)
     dialog.confirm_plan(plan)

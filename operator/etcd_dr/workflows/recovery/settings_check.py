@@ -5,13 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from etcd_dr.domain.findings import Finding, Severity
-from etcd_dr.domain.kubeadm.steps import PrepareMachine, SwitchManifests
 from etcd_dr.domain.nodes.etcd import SettingsTrial
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.readiness.kit import skipped_check
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.node_checks import ETCD_SETTINGS, with_override
-from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import NodeError
 from etcd_dr.ports.control_plane import CheckableNode
@@ -19,17 +17,18 @@ from etcd_dr.workflows.recovery.execution import RecoveryExecution
 
 LOG_FINDINGS = ("log.flag_unknown", "log.address")
 """The findings from etcd's old log, which are needed only if the trial has no result."""
-_CHANGES_SETTINGS = (steps.ManualStep, SwitchManifests, PrepareMachine)
 _CHANGES_FILES = (steps.RestoreCompanions, steps.ReplaceFiles)
 
 
-def try_etcd_settings(name: str, remaining: Sequence[Step], execution: RecoveryExecution) -> SettingsTrial | None:
+def try_etcd_settings(
+    name: str, remaining: Sequence[steps.PlanStep], execution: RecoveryExecution
+) -> SettingsTrial | None:
     """Return the result of the trial, or None if the `remaining` steps do not start etcd with its current settings."""
     own_steps = [step for step in remaining if step.node == name]
     if not any(isinstance(step, steps.StartEtcd) for step in own_steps):
         return None
     node = execution.node(name)
-    if not isinstance(node, CheckableNode) or any(isinstance(step, _CHANGES_SETTINGS) for step in own_steps):
+    if not isinstance(node, CheckableNode) or any(step.changes_settings for step in own_steps):
         return None
     gets_files = any(isinstance(step, _CHANGES_FILES) for step in own_steps)
     try:

@@ -6,48 +6,43 @@ change log can lead past an upgrade, and because older manifests do not have the
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
+from typing import TypeVar
 
 from etcd_dr import boltdb
-from etcd_dr.concurrency import run_all
-from etcd_dr.domain.kubeadm.former_manifests import FormerManifest, advertised_address, choose_manifests
-from etcd_dr.domain.kubeadm.steps import InitControlPlane
-from etcd_dr.domain.kubernetes_version import are_same_versions, minor_release, minor_releases, sorted_versions
-from etcd_dr.domain.nodes.installation import Installation
+from etcd_dr.domain.kubernetes_version import are_same_versions, minor_release, sorted_versions
 from etcd_dr.domain.objects.components import API_SERVER_KEYS, COMPONENT_KEY_PARTS, NODE_KEYS, ClusterComponents
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.plan import API_SERVER, Plan
 from etcd_dr.domain.recovery.restored_control_plane import ETCD, RestoredControlPlane
-from etcd_dr.domain.recovery.version_comparison import RunningVersions, VersionComparison, controlled_pods, pod_versions
+from etcd_dr.domain.recovery.version_comparison import RunningVersions, VersionComparison
 from etcd_dr.domain.recovery.versions import format_minor_version, server_version
-from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.static_pod_files import find_references, parse_static_pod
-from etcd_dr.domain.talos.machine_config import parse_machine_config
-from etcd_dr.domain.talos.steps import TalosCompareConfigs
-from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, EtcdError, NothingPossible
-from etcd_dr.ports.control_plane import KubeletNode
-from etcd_dr.workflows.companions import file_exists, try_read_companions
+from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, EtcdError
+from etcd_dr.workflows.companions import try_read_companions
 from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.recovery.assess import AssessmentResult
 from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPorts
 from etcd_dr.workflows.recovery.source_data import fetch_from_store, source_file
-from etcd_dr.workflows.talos.config_check import read_configs
 
 _MAX_NODES = 10_000
+_ComparisonT = TypeVar("_ComparisonT", bound=VersionComparison)
 
 
 def compare_versions(
-    plan: Plan, result: AssessmentResult, open_ports: Callable[[], RecoveryPorts]
+    plan: Plan,
+    result: AssessmentResult,
+    open_ports: Callable[[], RecoveryPorts],
+    compare: Callable[[VersionSurvey], VersionComparison | None],
 ) -> VersionComparison | None:
     """Return the comparison, or None if the plan does not restore Kubernetes data on a known control plane."""
     snapshot = next((s for s in result.snapshots_for(plan) if s.summary.id == plan.facts.snapshot_id), None)
     if snapshot is None or (snapshot.expects is not None and snapshot.expects.is_kubernetes is False):
         return None
-    return _VersionSurvey(plan, snapshot, result, open_ports).compare()
+    return compare(VersionSurvey(plan, snapshot, result, open_ports))
 
 
 def read_restored_control_plane(snapshot: Snapshot, execution: RecoveryExecution) -> RestoredControlPlane:
@@ -95,7 +90,9 @@ def _recorded_control_plane(snapshot: Snapshot, plan: Plan) -> RestoredControlPl
 
 
 @dataclass(frozen=True)
-class _VersionSurvey:
+class VersionSurvey:
+    """The sources from which a platform builds its `VersionComparison`."""
+
     plan: Plan
     snapshot: Snapshot
     result: AssessmentResult
@@ -105,37 +102,24 @@ class _VersionSurvey:
     def ports(self) -> RecoveryPorts:
         return self.open_ports()
 
-    def compare(self) -> VersionComparison | None:
-        if any(isinstance(step, InitControlPlane) for step in self.plan.steps):
-            return self._compare_with_blank_machines()
-        running = pod_versions(controlled_pods(self.plan, self.result.assessment))
-        has_static_pods = any(API_SERVER in versions for versions in running.values())
-        if not has_static_pods:
-            running = self._read_talos_versions() or self._read_reported_versions()
-        if not running:
-            return None
+    @property
+    def recorded(self) -> RestoredControlPlane:
+        """The control plane according to the snapshot's manifest."""
+        return _recorded_control_plane(self.snapshot, self.plan)
 
-        recorded = _recorded_control_plane(self.snapshot, self.plan)
-        installer = "kubeadm" if has_static_pods else self._other_installer
-        comparison = VersionComparison(recorded, running, installer, new_machine_configs=tuple(self.plan.config_steps))
-        try:
-            if comparison.differs or self._may_have_other_version:
-                comparison = replace(comparison, restored=self._download())
-            if comparison.differs and has_static_pods:
-                comparison = self._with_manifests(comparison)
-        except Cancelled:
-            raise
-        except EtcdDrError as error:  # The plan may run on another machine. Its steps report a lasting error.
-            reason = error.message if isinstance(error, NothingPossible) else f"of this error: {error}"
-            return replace(comparison, obstacle=reason if has_static_pods else "")
+    def refine(self, comparison: _ComparisonT) -> _ComparisonT:
+        """Replace the recorded versions with those in the data, unless the manifest shows that nothing differs."""
+        if comparison.differs or self._may_have_other_version:
+            return replace(comparison, restored=self.download())
         return comparison
 
-    @property
-    def _other_installer(self) -> str:
-        assessment = self.result.assessment
-        if assessment.server is not None:
-            return assessment.server.distribution.program
-        return "talos" if assessment.is_talos else ""
+    def try_to_refine(self, comparison: _ComparisonT) -> _ComparisonT:
+        try:
+            return self.refine(comparison)
+        except Cancelled:
+            raise
+        except EtcdDrError:
+            return comparison  # The plan may run on another machine. Its steps report a lasting error.
 
     @property
     def _may_have_other_version(self) -> bool:
@@ -149,48 +133,18 @@ class _VersionSurvey:
         versions = self.snapshot.summary.kubernetes_versions
         return self.plan.chosen.moment is not None and not are_same_versions(next(later, versions), versions)
 
-    def _compare_with_blank_machines(self) -> VersionComparison | None:
-        """Compare the data with the version in its own kubeadm settings, if a verification has found a conflict."""
-        problems = (self.snapshot.expects.rebuild if self.snapshot.expects is not None else None) or ()
-        if not any(problem.code == RebuildCode.VERSION_CONFLICT for problem in problems):
-            return None
-        try:
-            restored = self._download()
-        except Cancelled:
-            raise
-        except EtcdDrError:
-            return None  # The download step reports the error.
-        if not (configured := restored.components.configured_version):
-            return None
-        running = {node: {API_SERVER: configured} for node in self.plan.new_machines}
-        obstacle = "blank machines get the version in the ConfigMap kube-system/kubeadm-config"
-        return VersionComparison(restored, running, "kubeadm", obstacle=obstacle)
-
-    def _read_talos_versions(self) -> RunningVersions:
-        step = next((step for step in self.plan.steps if isinstance(step, TalosCompareConfigs)), None)
-        if step is None:
-            return {}
-        try:
-            configs = read_configs(step, self.plan, self.ports)
-            versions = {node: parse_machine_config(configs[node]).kubernetes_versions for node in step.peer_addresses}
-        except Cancelled:
-            raise
-        except (EtcdDrError, ValueError):
-            return {}  # The step reports the error.
-        return {node: {API_SERVER: known[API_SERVER]} for node, known in versions.items() if API_SERVER in known}
-
-    def _read_reported_versions(self) -> RunningVersions:
+    def read_reported_versions(self) -> RunningVersions:
         """Return the newest version that the cluster has reported, for nodes that do not reveal theirs."""
         if not self.snapshot.summary.kubernetes_versions:
             return {}
-        if live := self._read_live_components(b"/registry").kubernetes_versions:
+        if live := self.read_live_components(b"/registry").kubernetes_versions:
             return {"according to etcd's current data": {API_SERVER: live[-1]}}
         newest = next(s for s in reversed(self.result.snapshots_for(self.plan)) if s.summary.kubernetes_versions)
         if newest is self.snapshot:
             return {}
         return {f"according to snapshot {newest.id}": {API_SERVER: newest.summary.kubernetes_versions[-1]}}
 
-    def _read_live_components(self, prefix: bytes) -> ClusterComponents:
+    def read_live_components(self, prefix: bytes) -> ClusterComponents:
         """Read the Nodes and the API server pods from etcd, because the upgraded API servers may be down."""
         etcd = self.ports.etcd
         deadline = self.ports.limits.change_deadline
@@ -207,11 +161,11 @@ class _VersionSurvey:
                 return ClusterComponents.of(admin.sample_keys(keys, deadline=deadline).items())
         return ClusterComponents()
 
-    def _download(self) -> RestoredControlPlane:
+    def download(self) -> RestoredControlPlane:
         plan = self.plan
         step = next((step for step in plan.steps if isinstance(step, steps.FetchSnapshot)), None)
         if step is None:
-            return _recorded_control_plane(self.snapshot, plan)
+            return self.recorded
         ports = replace(self.ports, no_store_writes=True)
         try:
             with ports.workspaces.acquire(plan.recovery_id) as workspace:
@@ -221,60 +175,3 @@ class _VersionSurvey:
                 return read_restored_control_plane(self.snapshot, execution)
         finally:
             ports.workspaces.discard(plan.recovery_id)
-
-    def _with_manifests(self, comparison: VersionComparison) -> VersionComparison:
-        restored = comparison.restored
-        if len(minor_releases(restored.kubernetes_versions)) > 1 or len(restored.etcd_minors) > 1:
-            raise NothingPossible("the restore point is from the middle of an upgrade")
-        if self.plan.new_machines:
-            raise NothingPossible("the plan also adds machines. Use --assume-lost now, and --new-node afterward")
-        pods = controlled_pods(self.plan, self.result.assessment)
-        all_nodes = self.ports.control_plane.nodes if self.ports.control_plane is not None else ()
-        nodes = {node.name: node for node in all_nodes if node.name in pods and isinstance(node, KubeletNode)}
-        deadline = self.ports.limits.node_deadline
-        results = run_all(lambda node: node.read_installation(deadline=deadline), list(nodes.values()))
-        installations = dict(zip(nodes, results, strict=True))
-
-        manifests = {}
-        for name, installation in installations.items():
-            manifests[name] = choose_manifests(name, list(pods[name]), installation, restored)
-            for path in self._files_needed_by(manifests[name], name, installation):
-                if not file_exists(nodes[name], path, limit_bytes=0, deadline=deadline):
-                    raise NothingPossible(f"the old manifests need {path}, which is missing on {name}")
-        return self._with_kubelets(replace(comparison, manifests=manifests, installations=installations))
-
-    def _files_needed_by(self, manifests: Mapping[str, FormerManifest], node: str, current: Installation) -> list[str]:
-        """Return the files that only the old manifests refer to, unless the plan restores them."""
-        paths: set[str] = set()
-        for path, manifest in manifests.items():
-            paths |= _references(manifest.body) - _references(current.files[path])
-        for step in self.plan.steps:
-            if isinstance(step, steps.RestoreCompanions) and step.node == node:
-                paths -= set(step.paths)
-        return sorted(paths)
-
-    def _with_kubelets(self, comparison: VersionComparison) -> VersionComparison:
-        restored = comparison.restored.components
-        assessment = self.result.assessment
-        reports = [member.node_state.value for member in assessment.members]
-        reports += [node.node_state.value for node in assessment.kubernetes.separate_nodes]
-        is_api_running = assessment.has_quorum and any(report and report.is_apiserver_running for report in reports)
-        live = self._read_live_components(min(restored.prefixes, default=b"/registry"))
-        # A kubelet that has crashed since its upgrade has never reported its new version.
-        kubelets = dict.fromkeys(restored.kubelets, "") | live.kubelets | dict.fromkeys(live.unreachable, "")
-        unconfirmed = set() if is_api_running else set(kubelets)
-        # The recovery restarts these kubelets, so the installed version counts.
-        for node, installation in comparison.installations.items():
-            hosts = {node, advertised_address(installation.files)}
-            name = next((name for name, known in (restored.addresses | live.addresses).items() if known & hosts), node)
-            kubelets[name] = installation.kubelet_version or kubelets.get(name, "")
-            if installation.kubelet_version:
-                unconfirmed.discard(name)
-        return replace(
-            comparison, kubelets=kubelets, unconfirmed_kubelets=frozenset(unconfirmed), is_api_running=is_api_running
-        )
-
-
-def _references(manifest: bytes) -> frozenset[str]:
-    pod = parse_static_pod(manifest)
-    return find_references(pod, {}, is_kubernetes_component=True) if pod is not None else frozenset()

@@ -17,7 +17,7 @@ from etcd_dr.domain.talos.config_comparison import ExpectedSecrets, check_firewa
 from etcd_dr.domain.talos.machine_config import MachineConfig, parse_machine_config
 from etcd_dr.domain.talos.new_machines import edit_config_hint
 from etcd_dr.domain.talos.peers import TalosPeer, check_peers
-from etcd_dr.domain.talos.steps import TalosAwaitMembers, TalosCompareConfigs
+from etcd_dr.domain.talos.steps import TalosAwaitMembers, TalosCompareConfigs, config_steps
 from etcd_dr.domain.talos.versions import compare_with_survivors
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.check_results import CheckResults
@@ -26,6 +26,7 @@ from etcd_dr.workflows.recovery.source_data import source_file
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.control_plane_data import ControlPlaneData, read_control_plane_data
 from etcd_dr.workflows.snapshots.key_files import try_key_file
+from etcd_dr.workflows.talos.access import talos_access
 from etcd_dr.workflows.talos.config_files import read_planned_config
 from etcd_dr.workflows.talos.machine_configs import read_expected_secrets, read_node_config, read_peer_sources
 
@@ -79,7 +80,7 @@ def read_peers(
     installed: Collection[str] = (),
 ) -> list[TalosPeer]:
     """Describe how the future members can find each other. Of the new machines, only those in `installed` are queried."""
-    blank = {setup.node for setup in plan.config_steps} - set(installed)
+    blank = {setup.node for setup in config_steps(plan.steps)} - set(installed)
 
     def read(name: str) -> TalosPeer:
         config = parse_machine_config(configs[name])
@@ -87,7 +88,7 @@ def read_peers(
         must_join = name in joining_nodes(plan)
         if name in blank:
             return TalosPeer(name, config, addresses, frozenset(step.endpoint_addresses.get(name, ())), must_join)
-        with closing(ports.require_talos().open(name)) as node:
+        with closing(talos_access(ports).fleet.open(name)) as node:
             sources = read_peer_sources(node, ports.limits.call_deadline)
         if not must_join:  # On a joining node, an additional address may be a virtual IP that moves away.
             addresses |= sources.own
@@ -100,7 +101,7 @@ def _compare_versions(plan: Plan, configs: Mapping[str, MachineConfig]) -> Itera
     if plan.facts.snapshot_id:
         return  # Every node is compared with the restore point instead.
     survivors = [config.kubernetes_versions for node, config in configs.items() if node not in plan.new_machines]
-    hints = {setup.node: edit_config_hint(setup.snapshot_id, setup.file) for setup in plan.config_steps}
+    hints = {setup.node: edit_config_hint(setup.snapshot_id, setup.file) for setup in config_steps(plan.steps)}
     for node, config in configs.items():
         if node in plan.new_machines:
             edit_hint = hints.get(node) or hint(ShellCommand(f"talosctl edit machineconfig --nodes {node}"))
@@ -112,10 +113,13 @@ def read_configs(step: TalosCompareConfigs, plan: Plan, ports: RecoveryPorts) ->
 
     If there are no new machines, the user's files are included, so that a dry run tests them before a disaster.
     """
-    planned = {setup.node: read_planned_config(setup, ports) for setup in plan.config_steps}
+    planned = {setup.node: read_planned_config(setup, ports) for setup in config_steps(plan.steps)}
     nodes = [node for node in step.peer_addresses if node not in planned]
-    read = partial(read_node_config, ports.require_talos(), deadline=ports.limits.call_deadline)
-    return {**dict(zip(nodes, run_all(read, nodes), strict=True)), **(planned or ports.read_config_files())}
+    read = partial(read_node_config, talos_access(ports).fleet, deadline=ports.limits.call_deadline)
+    return {
+        **dict(zip(nodes, run_all(read, nodes), strict=True)),
+        **(planned or talos_access(ports).read_config_files()),
+    }
 
 
 def _expected_secrets(plan: Plan, ports: RecoveryPorts, configs: Mapping[str, bytes]) -> ExpectedSecrets:

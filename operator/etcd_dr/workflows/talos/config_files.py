@@ -16,6 +16,7 @@ from etcd_dr.domain.snapshots.companions import CompanionFile
 from etcd_dr.domain.snapshots.file_coverage import machine_config_host
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.talos.machine_config import StoredConfig, companion_host, parse_machine_config
+from etcd_dr.domain.talos.reports import maintenance_machine, with_maintenance_machine
 from etcd_dr.domain.talos.secrets import fingerprint_machine_config, read_authority
 from etcd_dr.domain.talos.steps import TalosConfigStep
 from etcd_dr.errors import (
@@ -110,7 +111,7 @@ def with_stored_configs(
     inspections: Sequence[NodeInspection], read_configs: Callable[[], Sequence[StoredConfig]]
 ) -> tuple[NodeInspection, ...]:
     """Add the stored configurations to the machines in maintenance mode. If there are none, the store is not read."""
-    if not any(inspection.maintenance for inspection in inspections):
+    if not any(maintenance_machine(inspection.report) for inspection in inspections):
         return tuple(inspections)
     configs: Sequence[StoredConfig] = ()
     problem = ""
@@ -123,10 +124,10 @@ def with_stored_configs(
 
     def complete(inspection: NodeInspection) -> NodeInspection:
         report = inspection.node_state.value
-        if report is None or report.maintenance is None:
+        if report is None or (machine := maintenance_machine(report)) is None:
             return inspection
-        machine = replace(report.maintenance, stored_configs=tuple(configs), store_problem=problem)
-        state = replace(inspection.node_state, value=replace(report, maintenance=machine))
+        machine = replace(machine, stored_configs=tuple(configs), store_problem=problem)
+        state = replace(inspection.node_state, value=with_maintenance_machine(report, machine))
         return replace(inspection, node_state=state)
 
     return tuple(map(complete, inspections))

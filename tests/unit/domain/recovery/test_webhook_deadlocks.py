@@ -26,16 +26,16 @@ from etcd_dr.cli.recovery.terminal_dialog import TerminalDialog
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.kubeadm.cluster_records import ClusterRecords
 from etcd_dr.domain.kubeadm.machine_findings import describe_machines, needs_consent
-from etcd_dr.domain.kubeadm.webhook_deadlocks import predict_deadlocks
+from etcd_dr.domain.kubeadm.steps import CheckMachines
+from etcd_dr.domain.kubeadm.webhook_deadlocks import WebhookExemption, predict_deadlocks
 from etcd_dr.domain.objects.body import ObjectBody
 from etcd_dr.domain.objects.relaxed_webhooks import WebhookExemption
 from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.domain.recovery.candidate import PlanOptions
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import Cancelled
+from etcd_dr.workflows.kubeadm.checks import KubeadmChecks
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
-from etcd_dr.workflows.recovery.plan_checks import CheckedSteps
-from etcd_dr.workflows.recovery.restore import _obtain_consent
 
 NEW_NAME = {"is_total_loss": True, "needs_network_pods": True}
 OLD_NAME = {"is_total_loss": True, "needs_network_pods": False}
@@ -169,11 +169,12 @@ def test_two_webhooks_are_relaxed_only_if_each_blocks_the_other(skipped: str, ex
 
 def decline_to_relax(plan: Plan, exemptions: list[WebhookExemption]) -> Plan:
     facts = {"webhooks": json.dumps([entry.model_dump() for entry in exemptions]), "kubernetes_version": "v1.34.3"}
-    answers = io.StringIO(f"no\n{plan.cluster} {plan.short_digest}\n")
+    answers = io.StringIO("no\n")
     prompter = Prompter(answers, Screen(io.StringIO()), subject="prod", cancellation=CancellationSwitch())
     request = RestoreRequest(choice=restore_choice())
     dialog = TerminalDialog(mock.Mock(complete_commands=str), request, prompter, verbose=False, is_quiet=True)
-    return _obtain_consent(plan, CheckedSteps(machine_facts=facts), request, dialog)
+    check = next(step for step in plan.steps if isinstance(step, CheckMachines))
+    return KubeadmChecks().obtain_consent(plan, {check.id: facts}, dialog)
 
 
 def test_declining_cancels_the_recovery_only_if_the_deadlock_is_certain() -> None:
