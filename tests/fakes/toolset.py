@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from etcd_dr.domain.layout import ClusterLayout
+from etcd_dr.domain.snapshots.keys import NO_KEYS, AvailableKeys
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context, Pause
@@ -47,6 +48,7 @@ class FakeToolset:
     companions: CompanionRequest | None = None
     key_files: KeyFiles | None = None
     login: EtcdLogin | None = None
+    available_keys: AvailableKeys = NO_KEYS
     archive_override: Archive | None = None
 
     def with_archive(self, archive: Archive) -> FakeToolset:

@@ -24,6 +24,7 @@ from builders.kubeadm_files import (
 )
 from builders.upgrade import NEW, OLD, cluster_objects
 from etcd_dr.adapters.kubernetes.encryption import read_keys
+from etcd_dr.config.target import Target
 from etcd_dr.domain.kubeadm import machine_requirements as machine_checks
 from etcd_dr.domain.kubeadm.reprovision_files import select_rebuild_files
 from etcd_dr.domain.kubeadm.settings import KubeadmSettings
@@ -40,10 +41,10 @@ from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.files import GatheredFiles
 from etcd_dr.ports.kubeadm import MachineFile
 from etcd_dr.workflows.companions import CompanionRequest, choose_replacement_files
+from etcd_dr.workflows.kubeadm.inherited_files import with_inherited_files
 from etcd_dr.workflows.kubeadm.kms_check import KmsResult
 from etcd_dr.workflows.kubeadm.machine_files import verify_files
 from etcd_dr.workflows.kubeadm.reprovision_check import check_rebuild_files
-from etcd_dr.workflows.recovery.session import RecoverySession
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from etcd_dr.workflows.snapshots.verify import verify_snapshot
@@ -268,10 +269,10 @@ def test_the_snapshots_of_a_recovery_have_files_if_regular_ones_do(
 ) -> None:
     env = FakeEnvironment(tmp_path)
     take(env, files)
-    session = Mock(archive=env.ports.archive)
-    session.target.control_plane_files.model_fields_set = set()
 
-    assert RecoverySession._inherits_kubeadm_files(session, Mock(platform="static-pod")) is has_files
+    target = with_inherited_files(Target(), env.ports.archive)
+
+    assert target.control_plane_files.kubeadm is has_files
 
 
 def restore_accepts(config_maps: Mapping[str, Mapping[str, str]], *, etcd_version: str) -> bool:

@@ -23,8 +23,6 @@ from threading import RLock
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.journal import DirectoryJournal
-from etcd_dr.adapters.pods.statefulset import open_statefulset, require_recovery_permissions
-from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.operator.recovery_fields import RecoveryResourceDetails
 from etcd_dr.domain.operator.recovery_requests import (
@@ -74,6 +72,7 @@ from etcd_dr.ports.control_plane import SchedulingBlocker
 from etcd_dr.wiring.copies import open_or_defer, with_copies
 from etcd_dr.wiring.members import open_control_plane
 from etcd_dr.wiring.recovery import recoveries_dir
+from etcd_dr.wiring.recovery_platform import recovery_wiring
 from etcd_dr.wiring.session_dependencies import ConfiguredSessionDependencies
 from etcd_dr.wiring.stores import layout_of, open_target_store
 from etcd_dr.workflows.archive import Archive
@@ -534,9 +533,10 @@ def _require_decryption_key(method: Candidate, overview: RecoveryOverview) -> No
 
 
 @contextmanager
-def _open_session(target: Target, pods: PodsSection, state_dir: Path, context: Context) -> Iterator[RecoverySession]:
-    with closing(open_statefulset(pods)) as statefulset:
-        require_recovery_permissions(statefulset)
+def _open_session(
+    target: Target, check_permissions: Callable[[], None], state_dir: Path, context: Context
+) -> Iterator[RecoverySession]:
+    check_permissions()
     with ExitStack() as stack:
         # The copies must remain usable if the main store's credentials are lost.
         store = (
@@ -560,14 +560,14 @@ def _open_session(target: Target, pods: PodsSection, state_dir: Path, context: C
 
 
 def make_recovery_controller(parts: RequestDependencies, targets: Mapping[str, Target]) -> RecoveryController:
-    """Create the recovery controller for the etcd clusters that run in pods.
+    """Create the recovery controller for the clusters whose platform the operator can recover.
 
     Raises ConfigError if any of these clusters has no state directory configured.
     """
     sessions: dict[str, RecoverySessionFactory] = {}
     for name, target in targets.items():
-        plane = target.control_plane
-        if plane is None or plane.platform != "pods" or plane.pods is None:
+        check_permissions = recovery_wiring(target.control_platform).operator_permission_check(target)
+        if check_permissions is None:
             continue
         if target.state_dir is None:
             raise ConfigError(
@@ -575,5 +575,5 @@ def make_recovery_controller(parts: RequestDependencies, targets: Mapping[str, T
                 subject="kubernetes.recoveries",
                 next_step="Set state_dir to a directory on a persistent volume.",
             )
-        sessions[name] = partial(_open_session, target, plane.pods, target.state_dir)
+        sessions[name] = partial(_open_session, target, check_permissions, target.state_dir)
     return RecoveryController(parts, sessions)

@@ -1,32 +1,28 @@
-"""Builds the dependencies for recovery and break-glass kits from the configuration.
+"""Builds the parts of a recovery that other commands also use: the journal, the environment comparison and the kit.
 
-If only Talos access is configured, nodes are inspected and controlled through the Talos API. Adapters and workflows are
-imported lazily, so each command loads only the modules it needs.
+Adapters and workflows are imported lazily, so each command loads only the modules it needs.
 """
 
 from __future__ import annotations
 
 import tempfile
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ConfigError
-from etcd_dr.ports.context import Context
-from etcd_dr.ports.control_plane import ControlPlane, InspectableControlPlane
 from etcd_dr.ports.encryption_at_rest import EncryptionKey
 from etcd_dr.ports.files import JournalStore
+from etcd_dr.wiring.backups import backup_wiring
 from etcd_dr.wiring.health import node_access
-from etcd_dr.wiring.members import cluster_observer, connect_members, open_control_plane, require_statefulset
-from etcd_dr.wiring.snapshot_files import current_machine_configs
-from etcd_dr.wiring.talos.members import talos_nodes
-from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_member_host, snapshot_limits
+from etcd_dr.wiring.members import open_control_plane
+from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_member_host
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.readiness.settings import readiness_settings, schedule_interval
 from etcd_dr.workflows.snapshots.catalog import read_catalog
@@ -34,8 +30,8 @@ from etcd_dr.workflows.snapshots.catalog import read_catalog
 if TYPE_CHECKING:
     from etcd_dr.workflows.journal.replicated import ReplicatedJournal
     from etcd_dr.workflows.journal.store import StoreJournal
+    from etcd_dr.workflows.nodes.compare import RestoreEnvironment
     from etcd_dr.workflows.readiness.kit import KitPorts
-    from etcd_dr.workflows.recovery.assess import AssessPorts
     from etcd_dr.workflows.recovery.past_recoveries import JournalSource
 
 
@@ -67,82 +63,40 @@ def kit_ports(target: Target, archive: Archive, environ: Mapping[str, str]) -> K
     )
 
 
-def find_differences(
-    snapshot: Snapshot,
-    target: Target,
-    archive: Archive,
-    *,
-    control_plane: ControlPlane | None = None,
-    restores: bool = True,
-    restore_files: Mapping[str, tuple[str, ...]] | None = None,
-    planned_files: Mapping[str, Mapping[str, bytes]] | None = None,
-) -> tuple[EnvironmentDifference, ...]:
-    """Compare the environment recorded in a snapshot with the current nodes and etcd credentials.
+def find_differences(snapshot: Snapshot, target: Target, archive: Archive) -> tuple[EnvironmentDifference, ...]:
+    """Connect to the target's nodes, and compare them and the etcd credentials with the snapshot's environment."""
+    from etcd_dr.workflows.nodes.compare import compare_environment
 
-    If `control_plane` is None, this function connects to the target's nodes and disconnects before it returns.
-    """
-    from etcd_dr.workflows.nodes.compare import RestoreEnvironment, compare_environment
+    with ExitStack() as stack:
+        control_plane = None
+        if target.control_plane is not None:
+            with suppress(ConfigError):  # Operations that require the nodes report this error themselves.
+                control_plane = stack.enter_context(closing(open_control_plane(target, archive.context)))
+        environment = replace(
+            restore_environment(snapshot, target, archive),
+            control_plane=control_plane,
+            platform_comparison=backup_wiring(target).api_files_comparison(target, archive.context),
+        )
+        return compare_environment(snapshot, environment)
+
+
+def restore_environment(snapshot: Snapshot, target: Target, archive: Archive) -> RestoreEnvironment:
+    """Return the environment to compare a snapshot with. The caller adds the nodes."""
+    from etcd_dr.workflows.nodes.compare import RestoreEnvironment
 
     def list_keys(body: bytes, *, subject: str) -> Sequence[EncryptionKey]:
         from etcd_dr.adapters.kubernetes.encryption import parse_encryption_config
 
         return parse_encryption_config(body, subject=subject)
 
-    with ExitStack() as stack:
-        if control_plane is None and target.control_plane is not None:
-            try:
-                control_plane = stack.enter_context(closing(open_control_plane(target, archive.context)))
-            except ConfigError:
-                control_plane = None  # operations that require the nodes report this error themselves
-        login = ConfiguredToolset(target, archive.context).login
-        environment = RestoreEnvironment(
-            target=target,
-            archive=archive,
-            decoder=lambda: make_decoder(target.encryption, tools=target.tools),
-            control_plane=control_plane,
-            machine_configs=current_machine_configs(target, archive.context),
-            read_snapshots=lambda: read_catalog(archive, with_hidden=False).around(snapshot.summary.id).snapshots,
-            restores_database=restores,
-            replaced_files=restore_files or {},
-            planned_files=planned_files or {},
-            list_keys=list_keys,
-            login=login.in_use if login is not None else None,
-        )
-        return compare_environment(snapshot, environment)
-
-
-def is_driven_by_talos(target: Target) -> bool:
-    return target.talos is not None and target.control_plane is None
-
-
-def assess_ports(
-    target: Target, archive: Archive | None, context: Context, *, control_plane: ControlPlane | None
-) -> AssessPorts:
-    from etcd_dr.wiring.talos.machines import given_names, stored_configs
-    from etcd_dr.workflows.recovery.assess import AssessPorts
-    from etcd_dr.workflows.talos.node_steps import ReadOnlyTalosControlPlane
-
-    require_statefulset(target)
-    nodes: InspectableControlPlane | None = control_plane
-    if is_driven_by_talos(target):
-        section = target.require_talos()
-        nodes = ReadOnlyTalosControlPlane(
-            talos_nodes(section, context), call_deadline=section.request_timeout.total_seconds()
-        )
-    talos_names = given_names(target) if is_driven_by_talos(target) else {}
-    has_endpoints = target.etcd is not None or target.talos is not None
-    return AssessPorts(
-        context=context,
-        observer=cluster_observer(target, context) if has_endpoints else None,
-        connector=connect_members(target, context) if has_endpoints else None,
-        control_plane=nodes,
+    login = ConfiguredToolset(target, archive.context).login
+    return RestoreEnvironment(
+        target=target,
         archive=archive,
-        pause=CancellablePause(context.cancellation),
-        limits=snapshot_limits(target),
-        server=target.server,
-        new_nodes=list(talos_names) or [node.name for node in target.new_nodes],
-        given_names=talos_names,
-        read_talos_configs=partial(stored_configs, target, context, archive),
+        decoder=lambda: make_decoder(target.encryption, tools=target.tools),
+        read_snapshots=lambda: read_catalog(archive, with_hidden=False).around(snapshot.summary.id).snapshots,
+        list_keys=list_keys,
+        login=login.in_use if login is not None else None,
     )
 
 
@@ -194,3 +148,7 @@ def _stored_journal(
 
 def recoveries_dir(state_dir: Path, cluster: str) -> Path:
     return state_dir.absolute() / cluster / "recoveries"
+
+
+def is_driven_by_talos(target: Target) -> bool:
+    return target.talos is not None and target.control_plane is None

@@ -2,46 +2,28 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Hashable, Mapping, Sequence
-from contextlib import closing
+from collections.abc import Hashable, Sequence
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
-from etcd_dr.adapters.identity_files import known_keys
-from etcd_dr.config.connections import PodsSection
-from etcd_dr.config.model import EncryptionSection
+from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.config.target import Target
-from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.recovery.assessment import AssessmentInput, DataComparison, MemberAssessment
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.snapshots.keys import AvailableKeys
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.ports.codec import Decoder, Encoder
-from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.files import JournalStore
-from etcd_dr.ports.programs import EtcdPrograms
 from etcd_dr.wiring.execution import recovery_ports
-from etcd_dr.wiring.kubeadm.new_members import with_new_members
-from etcd_dr.wiring.kubeadm.renewed_certificate import with_renewed_certificate
-from etcd_dr.wiring.recovery import (
-    assess_ports,
-    find_differences,
-    is_driven_by_talos,
-    journal_sources,
-    recovery_journal,
-)
-from etcd_dr.wiring.talos.machines import with_recovered_nodes
-from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_encoder, make_scan_request
-from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.external_backups.scan import BackupScanRequest, ExternalBackupDependencies
+from etcd_dr.wiring.members import cluster_observer, connect_members, require_statefulset
+from etcd_dr.wiring.recovery import journal_sources, recovery_journal, restore_environment
+from etcd_dr.wiring.recovery_platform import recovery_wiring
+from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder, make_scan_request, snapshot_limits
+from etcd_dr.workflows.external_backups.scan import BackupScanRequest
+from etcd_dr.workflows.nodes.compare import RestoreEnvironment
 from etcd_dr.workflows.recovery.assess import AssessPorts
 from etcd_dr.workflows.recovery.execution import RecoveryPorts
-from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
-from etcd_dr.workflows.recovery.session import (
-    RecoverySession,
-)
-from etcd_dr.workflows.talos.member_data import CopyCache, read_talos_data
+from etcd_dr.workflows.recovery.platform_checks import PlatformChecks
+from etcd_dr.workflows.recovery.session import RecoverySession
 
 
 class ConfiguredSessionDependencies:
@@ -49,45 +31,35 @@ class ConfiguredSessionDependencies:
 
     def __init__(self) -> None:
         self._comparisons: dict[Hashable, DataComparison] = {}
-        self._talos_data: CopyCache = {}
+        self._platform_cache: dict[Hashable, Any] = {}
 
     def toolset(self, session: RecoverySession) -> ConfiguredToolset:
         return ConfiguredToolset(session.target, session.context, session.stores)
 
-    def decoder(self, target: Target) -> Decoder:
-        return make_decoder(target.encryption, tools=target.tools)
-
-    def encoder(self, target: Target, encryption: EncryptionSection) -> Encoder:
-        return make_encoder(encryption, target.compression, tools=target.tools)
-
-    def known_keys(self, encryption: EncryptionSection) -> AvailableKeys:
-        return known_keys(encryption)
-
-    def etcd_programs(self, target: Target) -> EtcdPrograms:
-        return etcd_programs(target)
-
-    def log_reader(self, target: Target, archive: Archive) -> RecoveryLogReader:
-        return RecoveryLogReader(archive, decoder=lambda: self.decoder(target))
-
     def journal(self, session: RecoverySession) -> JournalStore:
         return recovery_journal(session.shared_archive, session.cluster, state_dir=session.state_dir)
 
-    def scan_request(self, target: Target, *, taken_by: str, newest: int, at_once: int) -> BackupScanRequest:
-        return make_scan_request(target, taken_by=taken_by, newest=newest, at_once=at_once)
-
-    def for_external_backups(self, target: Target, archive: Archive) -> ExternalBackupDependencies:
-        return ConfiguredToolset(target, archive.context, archive, environ=os.environ).with_identities()
+    def scan_request(self, session: RecoverySession, *, newest: int) -> BackupScanRequest:
+        return make_scan_request(session.target, taken_by=session.author, newest=newest, at_once=1)
 
     def for_assessment(self, session: RecoverySession) -> AssessPorts:
-        ports = assess_ports(session.target, session.stores, session.context, control_plane=session.control_plane)
-        return replace(
-            ports,
+        target = session.target
+        context = session.context
+        require_statefulset(target)
+        ports = AssessPorts(
+            context=context,
+            observer=cluster_observer(target, context) if target.has_members else None,
+            connector=connect_members(target, context) if target.has_members else None,
+            control_plane=session.control_plane,
+            archive=session.stores,
+            pause=CancellablePause(context.cancellation),
+            limits=snapshot_limits(target),
+            server=target.server,
             journals=journal_sources(session.stores, session.cluster, state_dir=session.state_dir),
-            compare_members=None if is_driven_by_talos(session.target) else partial(self._compare, session, ports),
-            read_talos_data=partial(read_talos_data, dependencies=self.toolset(session), cache=self._talos_data)
-            if is_driven_by_talos(session.target)
-            else None,
+            new_nodes=[node.name for node in target.new_nodes],
         )
+        ports = replace(ports, compare_members=partial(self._compare, session, ports))
+        return recovery_wiring(target.control_platform).assess_ports(session, ports, cache=self._platform_cache)
 
     def _compare(
         self, session: RecoverySession, ports: AssessPorts, inputs: AssessmentInput, members: Sequence[MemberAssessment]
@@ -105,10 +77,19 @@ class ConfiguredSessionDependencies:
                 connector=ports.connector,
                 nodes=session.control_plane.nodes if session.control_plane is not None else (),
                 archive=session.stores,
-                decoder=partial(self.decoder, target),
+                decoder=partial(make_decoder, target.encryption, tools=target.tools),
             )
             self._comparisons[key] = comparer.compare(inputs, members)
         return self._comparisons[key]
+
+    def platform_checks(self, session: RecoverySession) -> PlatformChecks:
+        return recovery_wiring(session.target.control_platform).checks(session.target, session.context)
+
+    def restore_environment(self, session: RecoverySession, snapshot: Snapshot) -> RestoreEnvironment:
+        return restore_environment(snapshot, session.target, session.archive)
+
+    def target_for_plan(self, session: RecoverySession, plan: Plan) -> Target:
+        return recovery_wiring(plan.platform).target_for_plan(session, plan)
 
     def for_execution(self, session: RecoverySession, *, trust_unsigned: Sequence[str]) -> RecoveryPorts:
         return recovery_ports(
@@ -121,41 +102,4 @@ class ConfiguredSessionDependencies:
             no_store_writes=session.no_store_writes,
             trust_unsigned=trust_unsigned,
             unselected_stores=session.unselected_stores,
-        )
-
-    def target_after(self, session: RecoverySession, plan: Plan) -> Target:
-        target = with_renewed_certificate(session.target, plan, session.control_plane)
-        if not plan.new_machines:
-            return target
-        if is_driven_by_talos(target):
-            return with_recovered_nodes(target, plan)
-        return with_new_members(target, plan, session.control_plane)
-
-    def is_statefulset_held(self, section: PodsSection) -> bool:
-        from etcd_dr.adapters.pods.statefulset import open_statefulset  # loads the kubernetes library
-
-        with closing(open_statefulset(section)) as api:
-            statefulset = api.statefulset()
-        return statefulset is not None and statefulset.is_scheduling_blocked
-
-    def find_differences(
-        self,
-        snapshot: Snapshot,
-        target: Target,
-        archive: Archive,
-        *,
-        control_plane: ControlPlane | None,
-        restores: bool,
-        restore_files: Mapping[str, tuple[str, ...]],
-        planned_files: Mapping[str, Mapping[str, bytes]],
-    ) -> tuple[EnvironmentDifference, ...]:
-        # On Talos, the session compares the configurations itself, because only the plan knows those of new machines.
-        return find_differences(
-            snapshot,
-            target.replace(talos=None),
-            archive,
-            control_plane=control_plane,
-            restores=restores,
-            restore_files=restore_files,
-            planned_files=planned_files,
         )

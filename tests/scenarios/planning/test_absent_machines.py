@@ -38,8 +38,10 @@ def plan(planning: PlanningHarness) -> Plan:
 @pytest.fixture
 def session(planning: PlanningHarness, plan: Plan, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> RecoverySession:
     """A session that has assessed the cluster once."""
-    monkeypatch.setattr("etcd_dr.workflows.recovery.session.find_restore_tools", lambda _: [])
-    dependencies = SimpleNamespace(for_assessment=lambda _: planning.assess_ports(), etcd_programs=lambda _: None)
+    monkeypatch.setattr("etcd_dr.workflows.recovery.overview.find_restore_tools", lambda _: [])
+    dependencies = SimpleNamespace(
+        for_assessment=lambda _: planning.assess_ports(), toolset=lambda _: SimpleNamespace(programs=None)
+    )
     target = Target(new_nodes=(NodeSection(name="new1"),))
     session = RecoverySession(
         target, "prod", None, planning.plane, planning.context, tmp_path, dependencies=dependencies

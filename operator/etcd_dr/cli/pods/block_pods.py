@@ -14,13 +14,11 @@ from etcd_dr.domain.recovery.journal import JournalProgress
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import SchedulingBlocker
+from etcd_dr.wiring.pods.recovery import statefulset_name
+from etcd_dr.workflows.pods.checks import BLOCKING_EXPLANATION
 from etcd_dr.workflows.recovery.session import RecoverySession
 
 _TIMEOUT_SECONDS = 120.0
-BLOCKING_EXPLANATION = (
-    "Pods in which etcd is running are not affected. New pods stay Pending because of a scheduling gate. If etcd is "
-    "crashing in a pod, that pod is recreated and also stays Pending."
-)
 
 
 @click.command("recover block-pods", cls=Command)
@@ -46,7 +44,7 @@ def hold(invocation: Invocation) -> None:
             ShellCommand("etcd-dr recover unblock-pods"),
         )
         lines: list[PageElement] = [
-            f"Pod scheduling is {'now' if is_new else 'already'} blocked for StatefulSet {session.statefulset_name}.",
+            f"Pod scheduling is {'now' if is_new else 'already'} blocked for StatefulSet {statefulset_name(session.target)}.",
             BLOCKING_EXPLANATION,
             hint_block(invocation.hints.complete(next_step)),
         ]
@@ -73,7 +71,7 @@ def release(invocation: Invocation, *, yes: bool) -> None:
             raise UsageError(
                 f"cannot unblock pod scheduling, because recovery {unfinished} has not finished. The members would "
                 "start with partially recovered data",
-                subject=f"StatefulSet {session.statefulset_name}",
+                subject=f"StatefulSet {statefulset_name(session.target)}",
                 next_step=hint(
                     "Pod scheduling is unblocked automatically when the recovery ends. To resume the recovery, run:",
                     ShellCommand(f"etcd-dr recover resume {unfinished}"),
@@ -93,7 +91,7 @@ def release(invocation: Invocation, *, yes: bool) -> None:
         document = SchedulingUnblockedDocument(cluster=cluster, is_held=False, started=list(waiting))
         invocation.print_result(
             document,
-            f"Unblocked pod scheduling for StatefulSet {session.statefulset_name} and restored its pod template and update "
+            f"Unblocked pod scheduling for StatefulSet {statefulset_name(session.target)} and restored its pod template and update "
             f"strategy.{started}",
         )
 

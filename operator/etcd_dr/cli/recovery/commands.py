@@ -44,11 +44,7 @@ from etcd_dr.cli.recovery.platform import recovery_cli
 from etcd_dr.cli.recovery.progress import show_progress
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.restore import open_dialog
-from etcd_dr.cli.recovery.result_pages import (
-    current_status_lines,
-    status_page,
-    status_table,
-)
+from etcd_dr.cli.recovery.result_pages import current_status_lines, status_page, status_table
 from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.recovery import (
@@ -409,9 +405,9 @@ def resume(invocation: Invocation, options: RecoverResumeOptions) -> int:
         session.require_nodes(recovery_plan)
         with_recipients = session.for_plan(recovery_plan)
         prior_progress = JournalProgress.of(ports.journal.entries(recovery_id))
-        fingerprints = {}
+        ports = with_recipients.ports(trust_unsigned=options.trust_unsigned, confirm_manual_step=confirm_manual_step)
         if invocation.stdin.isatty():
-            fingerprints = recovery_cli(recovery_plan.platform).confirm_changed_identities(
+            ports = recovery_cli(recovery_plan.platform).confirm_changed_identities(
                 prompter, recovery_plan, ports, done=prior_progress.done
             )
         with (
@@ -420,14 +416,9 @@ def resume(invocation: Invocation, options: RecoverResumeOptions) -> int:
                 _progress_screen(invocation), recovery_plan, done=prior_progress.done, verbose=options.verbose
             ) as progress,
         ):
-            ports = with_recipients.ports(
-                trust_unsigned=options.trust_unsigned,
-                confirm_manual_step=confirm_manual_step,
-                on_wait=progress.note_wait,
-            )
             outcome = resume_recovery(
                 recovery_id,
-                replace(ports, confirmed_fingerprints=fingerprints),
+                replace(ports, on_wait=progress.note_wait),
                 by=whoami(),
                 read_facts=lambda: session.current_facts(recovery_plan),
                 force_unlock=options.force_unlock,

@@ -7,10 +7,10 @@ from collections.abc import Container, Sequence
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import PageElement, Screen
+from etcd_dr.cli.platforms import load_cli
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
 from etcd_dr.config.target import Target
-from etcd_dr.domain.platforms import load_implementation
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.ports.context import Context
@@ -79,10 +79,10 @@ class RecoveryCli:
 
     def confirm_changed_identities(
         self, prompter: Prompter, plan: Plan, ports: RecoveryPorts, *, done: Container[str]
-    ) -> dict[str, str]:
-        """Prompt for the machines whose fingerprints differ from the plan's, and return the accepted ones by node."""
-        return {}
+    ) -> RecoveryPorts:
+        """Prompt for the machines whose identities differ from the plan's, and return ports that accept them."""
+        return ports
 
 
 def recovery_cli(platform: str) -> RecoveryCli:
-    return load_implementation(platform, "recovery", RecoveryCli, layer="cli")
+    return load_cli(platform, "recovery", RecoveryCli)

@@ -23,25 +23,16 @@ from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
 from etcd_dr.config.target import Target
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.text import escape_unprintable
-from etcd_dr.errors import (
-    ConfigError,
-    EtcdDrError,
-    NodeError,
-    NothingPossible,
-    RecoveryError,
-    StoreError,
-    UsageError,
-)
+from etcd_dr.errors import ConfigError, EtcdDrError, NodeError, NothingPossible, RecoveryError, StoreError, UsageError
 from etcd_dr.hints import hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.wiring.api_servers import with_api_servers
 from etcd_dr.wiring.copies import open_archives, with_copies
 from etcd_dr.wiring.members import open_control_plane
-from etcd_dr.wiring.recovery import is_driven_by_talos
+from etcd_dr.wiring.recovery_platform import recovery_wiring
 from etcd_dr.wiring.session_dependencies import ConfiguredSessionDependencies
 from etcd_dr.wiring.stores import layout_of
-from etcd_dr.wiring.talos.machines import connect_for_recovery
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.nodes.absent_machines import AbsentMachines
 from etcd_dr.workflows.recovery.session import RecoverySession, require_tls_verification
@@ -139,8 +130,8 @@ def open_session(
             lost = plan.lost_nodes
 
         node_error = None
-        if nodes is not NodeSearch.NONE and is_driven_by_talos(target):
-            target = connect_for_recovery(target, archive, context, warn=invocation.warn)
+        if nodes is not NodeSearch.NONE:
+            target = recovery_wiring(target.control_platform).connect(target, archive, context, warn=invocation.warn)
         if _should_discover_nodes(invocation, target, nodes):
             target, node_error = _discover_nodes(
                 invocation,

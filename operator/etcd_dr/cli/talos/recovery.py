@@ -18,7 +18,7 @@ from etcd_dr.config.target import Target
 from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.manifest import Manifest
-from etcd_dr.domain.talos.steps import TalosApplyConfig, TalosWipe
+from etcd_dr.domain.talos.steps import TalosApplyConfig, TalosWipe, config_steps
 from etcd_dr.errors import Cancelled, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
@@ -26,6 +26,7 @@ from etcd_dr.wiring.talos.machines import connect_for_recovery, given_names
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.session import RecoverySession
+from etcd_dr.workflows.talos.access import with_confirmed_fingerprints
 from etcd_dr.workflows.talos.machine_steps import find_changed_fingerprints
 
 
@@ -108,14 +109,14 @@ class TalosRecoveryCli(RecoveryCli):
 
     def show_identities(self, screen: Screen, plan: Plan) -> None:
         """List the machines that receive a configuration. The plan's digest covers their fingerprints."""
-        _show_fingerprints(screen, plan.config_steps)
+        _show_fingerprints(screen, config_steps(plan.steps))
 
     def raise_if_unconfirmed(self, plan: Plan, target: Target) -> None:
         """Raise UsageError if the plan sends a configuration to a machine that was not specified with `--new-node`.
 
         `--yes` does not confirm such a machine, because the address of a lost node may now belong to someone else.
         """
-        unconfirmed = [step for step in plan.config_steps if step.maintenance_address not in given_names(target)]
+        unconfirmed = [step for step in config_steps(plan.steps) if step.maintenance_address not in given_names(target)]
         if not unconfirmed:
             return
         machines = ", ".join(f"{step.maintenance_address} (fingerprint {step.fingerprint})" for step in unconfirmed)
@@ -128,11 +129,11 @@ class TalosRecoveryCli(RecoveryCli):
 
     def confirm_changed_identities(
         self, prompter: Prompter, plan: Plan, ports: RecoveryPorts, *, done: Container[str]
-    ) -> dict[str, str]:
-        pending = [step for step in plan.config_steps if step.id not in done]
+    ) -> RecoveryPorts:
+        pending = [step for step in config_steps(plan.steps) if step.id not in done]
         changed = find_changed_fingerprints(pending, ports)
         if not changed:
-            return {}
+            return ports
         updated = [
             step.model_copy(update={"fingerprint": changed[step.node]}) for step in pending if step.node in changed
         ]
@@ -142,7 +143,7 @@ class TalosRecoveryCli(RecoveryCli):
         except Cancelled:
             resume = hint("To continue, run:", ShellCommand(f"etcd-dr recover resume {plan.recovery_id}"))
             raise Cancelled("the recovery was not resumed, and is still unfinished", next_step=resume) from None
-        return changed if answer == "yes" else {}
+        return with_confirmed_fingerprints(ports, changed) if answer == "yes" else ports
 
 
 def _with_default_talosconfig(invocation: Invocation, target: Target) -> Target:
@@ -156,7 +157,7 @@ def _hosts(target: Target) -> list[str]:
 
 def _planned_files(plan: Plan) -> tuple[Path, ...]:
     """Return the user's machine configurations that are still where the plan found them."""
-    files = {step.file for step in plan.config_steps if not step.snapshot_id}
+    files = {step.file for step in config_steps(plan.steps) if not step.snapshot_id}
     return tuple(Path(file) for file in sorted(files) if os.path.isfile(file))  # noqa: PTH113 - never raises
 
 

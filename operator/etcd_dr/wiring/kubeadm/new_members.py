@@ -2,27 +2,27 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import cache
 from typing import Any
 
 from etcd_dr.adapters.connections import DeferredFile
 from etcd_dr.config.target import Target
-from etcd_dr.domain.kubeadm.etcd_service import UNIT_FILE, SystemdEtcd
-from etcd_dr.domain.kubeadm.reprovision_files import ETCD_MANIFEST, find_needed_paths
 from etcd_dr.domain.kubeadm.steps import PrepareMachine
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import AwaitCluster
 from etcd_dr.errors import ConfigError
 from etcd_dr.ports.control_plane import ControlPlane, Node
-from etcd_dr.ports.kubeadm import KubeadmNode
 
 _MAX_FILE_BYTES = 1 << 20
 _FILE_SECONDS = 30.0
-_TLS_FILES = {"cacert": "etcd/ca.crt", "cert": "etcd/healthcheck-client.crt", "key": "etcd/healthcheck-client.key"}
+FindTlsPaths = Callable[[Node, Callable[[str], bytes]], dict[str, str]]
 
 
-def with_new_members(target: Target, plan: Plan, control_plane: ControlPlane | None) -> Target:
+def with_new_members(
+    target: Target, plan: Plan, control_plane: ControlPlane | None, *, find_tls_paths: FindTlsPaths
+) -> Target:
     """Return the target with the endpoints of the new members first, followed by the old endpoints.
 
     If no node has survived, no valid client certificate exists yet. It is read from the first machine when it is
@@ -35,7 +35,7 @@ def with_new_members(target: Target, plan: Plan, control_plane: ControlPlane | N
     founders = {step.node for step in plan.steps if isinstance(step, PrepareMachine)}
     for node in control_plane.nodes:
         if node.name in founders:
-            settings |= _deferred_tls_files(node, plan.platform)
+            settings |= _deferred_tls_files(node, find_tls_paths)
     return _without_lost_nodes(target, plan).replace(etcd=target.etcd.model_copy(update=settings))
 
 
@@ -51,7 +51,7 @@ def _without_lost_nodes(target: Target, plan: Plan) -> Target:
     )
 
 
-def _deferred_tls_files(node: Node, platform: str) -> dict[str, DeferredFile]:
+def _deferred_tls_files(node: Node, find_tls_paths: FindTlsPaths) -> dict[str, DeferredFile]:
     @cache
     def read(path: str) -> bytes:
         body = node.read_file(path, limit_bytes=_MAX_FILE_BYTES, deadline=_FILE_SECONDS)
@@ -65,20 +65,11 @@ def _deferred_tls_files(node: Node, platform: str) -> dict[str, DeferredFile]:
 
     @cache
     def find_paths() -> dict[str, str]:
-        if platform == "systemd" and isinstance(node, KubeadmNode):
-            files = {UNIT_FILE: read(UNIT_FILE)}
-            files |= {
-                path: file.body for path, file in node.read_files([f"{UNIT_FILE}.d"], deadline=_FILE_SECONDS).items()
-            }
-            files |= {path: read(path) for path in SystemdEtcd.parse(files).environment_files}
-            pair = SystemdEtcd.parse(files).key_pairs[0]
-            return {"cacert": pair.authority, "cert": pair.certificate, "key": pair.key}
-        directory = find_needed_paths({ETCD_MANIFEST: read(ETCD_MANIFEST)}).certificates_directory
-        return {setting: f"{directory}/{name}" for setting, name in _TLS_FILES.items()}
+        return find_tls_paths(node, read)
 
     def deferred(setting: str) -> DeferredFile:
         file = DeferredFile(f"{node.name}:{setting}")
         file.load = lambda: read(find_paths()[setting])
         return file
 
-    return {setting: deferred(setting) for setting in _TLS_FILES}
+    return {setting: deferred(setting) for setting in ("cacert", "cert", "key")}
