@@ -27,7 +27,7 @@ from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.kubeadm.cluster_records import ClusterRecords
 from etcd_dr.domain.kubeadm.machine_findings import describe_machines, needs_consent
 from etcd_dr.domain.kubeadm.steps import CheckMachines
-from etcd_dr.domain.kubeadm.webhook_deadlocks import WebhookExemption, predict_deadlocks
+from etcd_dr.domain.kubeadm.webhook_deadlocks import predict_deadlocks
 from etcd_dr.domain.objects.body import ObjectBody
 from etcd_dr.domain.objects.relaxed_webhooks import WebhookExemption
 from etcd_dr.domain.objects.stored import StoredObject
