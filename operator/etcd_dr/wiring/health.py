@@ -22,6 +22,7 @@ from etcd_dr.errors import (
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.members import (
     EmptyClusterObserver,
+    MemberAccess,
     cluster_observer,
     connect_etcd,
     member_timeout_seconds,
@@ -31,10 +32,6 @@ from etcd_dr.wiring.members import (
 from etcd_dr.wiring.platforms import load_wiring, open_nodes
 
 if TYPE_CHECKING:
-    from etcd_dr.adapters.talos.members import TalosNodes
-
-if TYPE_CHECKING:
-    from etcd_dr.adapters.talos.members import TalosNodes
     from etcd_dr.domain.health.control_plane import ControlPlaneObservation, HostsObservation
     from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
     from etcd_dr.domain.nodes.report import NodeAccess
@@ -42,6 +39,9 @@ if TYPE_CHECKING:
     from etcd_dr.ports.keys import KeyClient
     from etcd_dr.workflows.health.check_health import HealthMonitor, PlatformObserver
     from etcd_dr.workflows.nodes.examine import EtcdCheckOptions
+
+_HEALTH_CHECK_SHARE = 0.8
+"""The share of the `doctor` timeout that the health check may use. A late result would be discarded."""
 
 
 class HealthWiring:
@@ -67,6 +67,10 @@ class HealthWiring:
         """Check the access to the nodes as far as that is possible without creating anything."""
         return self.check_node_access(target, context)
 
+    def can_inspect_unattended(self, target: Target) -> bool:
+        """Return whether routine checks may inspect the nodes."""
+        return target.has_node_access
+
     def inspect_nodes(
         self,
         target: Target,
@@ -87,8 +91,8 @@ class HealthWiring:
         endpoints: Collection[str],
         names: Collection[str | None],
         deadline: float,
-    ) -> ControlPlaneObservation | None:
-        """Inspect the nodes that host the unreachable members, or return None if a health check must not do that.
+    ) -> ControlPlaneObservation:
+        """Inspect the nodes that host the unreachable members.
 
         Nodes are matched to members by address or name. If no node matches, all nodes are inspected.
         """
@@ -102,6 +106,10 @@ def load_health_wiring(platform: str) -> HealthWiring:
     return load_wiring(platform, "health", HealthWiring)
 
 
+def can_inspect_unattended(target: Target) -> bool:
+    return load_health_wiring(target.observed_platform).can_inspect_unattended(target)
+
+
 def make_health_monitor(target: Target, context: Context, *, cluster: str) -> HealthMonitor:
     from etcd_dr.workflows.health.check_health import HealthMonitor
 
@@ -112,7 +120,7 @@ def make_health_monitor(target: Target, context: Context, *, cluster: str) -> He
         events=context.events,
         thresholds=Thresholds().with_overrides(target.health.thresholds),
         platform=target.hint_platform,
-        platform_observer=load_health_wiring((target.access_platform or "")).make_observer(target, context),
+        platform_observer=load_health_wiring(target.observed_platform).make_observer(target, context),
         has_data_of=partial(_has_snapshot_data, target, context),
     )
 
@@ -167,17 +175,12 @@ def inspect_hosts(
 
 
 def make_etcd_check(
-    target: Target, context: Context, *, seconds: float, deadline: float, nodes: TalosNodes | None = None
+    target: Target, context: Context, *, seconds: float, deadline: float, access: MemberAccess | None = None
 ) -> EtcdCheckOptions:
     from etcd_dr.workflows.nodes.examine import EtcdCheckOptions
 
     total = _HEALTH_CHECK_SHARE * deadline
     health = target.health.model_copy(update={"timeout": timedelta(seconds=min(seconds, total))})
-    observer = cluster_observer(replace(target, health=health), context, total_seconds=total, nodes=nodes)
+    observer = cluster_observer(replace(target, health=health), context, total_seconds=total, access=access)
     thresholds = Thresholds().with_overrides(target.health.thresholds)
     return EtcdCheckOptions(observer.observe, thresholds, CancellablePause(context.cancellation))
-
-
-_HEALTH_CHECK_SHARE = (
-    0.8  # The share of the `doctor` timeout that the health check may use. A late result would be discarded.
-)

@@ -1,4 +1,4 @@
-"""TODO."""
+"""Controllers and scripts that could interfere with a recovery, and must be paused before it starts."""
 
 from __future__ import annotations
 

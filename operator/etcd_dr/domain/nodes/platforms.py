@@ -48,6 +48,8 @@ class Platform:
     """Whether nodes are managed through the Talos API instead of a shell. That API omits the etcd cluster ID."""
     distribution: ClassVar[str] = ""
     """The distribution that includes etcd, as a key of `RELEASES_BY_DISTRIBUTION`. Empty for standalone etcd."""
+    runs_inside_kubernetes: ClassVar[bool] = False
+    """Whether etcd is a workload of a Kubernetes cluster that does not depend on it."""
     supports_any_etcd_version: ClassVar[bool] = True
     supports_doctor: ClassVar[bool] = True
     accepts_new_nodes: ClassVar[bool] = False

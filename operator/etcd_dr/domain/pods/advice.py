@@ -16,6 +16,7 @@ class StatefulSetPlatform(Platform):
     Its etcdctl commands run in a pod and take their TLS settings from the pod's ETCDCTL_* environment variables.
     """
 
+    runs_inside_kubernetes = True
     recreates_members = True
     inspection_timeout_seconds = 90.0  # The utility pod may need to pull an image and attach a volume.
     timings: ClassVar[Mapping[str, float]] = {

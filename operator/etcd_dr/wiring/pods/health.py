@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from contextlib import closing
 from datetime import timedelta
 from functools import cache
 
-from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.pods.statefulset import StatefulSetReport
@@ -24,7 +22,7 @@ class StatefulSetHealthWiring(HealthWiring):
     def make_observer(self, target: Target, context: Context) -> PodsObserver:
         from etcd_dr.adapters.pods.statefulset import open_statefulset
 
-        section = _pods_section(target)
+        section = target.require_control_plane().require_pods()
         # Connect during the first health check, so that an authentication failure is reported as a finding.
         open_once = cache(lambda: open_statefulset(section))
 
@@ -37,28 +35,13 @@ class StatefulSetHealthWiring(HealthWiring):
     def check_permissions(self, target: Target, context: Context) -> tuple[NodeAccess, ...]:
         from etcd_dr.adapters.pods.statefulset import open_statefulset
 
-        section = _pods_section(target)
+        section = target.require_control_plane().require_pods()
         with closing(open_statefulset(section)) as pods:
             pods.raise_if_not_recoverable()
         return (NodeAccess(section.statefulset, "Kubernetes API"),)
 
-    def inspect_unreachable_members(
-        self,
-        target: Target,
-        context: Context,
-        *,
-        endpoints: Collection[str],
-        names: Collection[str | None],
-        deadline: float,
-    ) -> None:
-        """Skip the inspection, because a health check never creates pods. The StatefulSet rules cover pod failures."""
-
-
-def _pods_section(target: Target) -> PodsSection:
-    section = target.require_control_plane().pods
-    if section is None:
-        raise RuntimeError("the target has no StatefulSet")
-    return section
+    def can_inspect_unattended(self, target: Target) -> bool:
+        return False  # A routine check never creates pods. The StatefulSet rules cover pod failures.
 
 
 IMPLEMENTATION = StatefulSetHealthWiring()

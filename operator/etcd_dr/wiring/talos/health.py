@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from etcd_dr.config.target import Target
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.health import HealthWiring, make_etcd_check
-from etcd_dr.wiring.talos.members import talos_nodes
+from etcd_dr.wiring.talos.members import talos_member_access, talos_nodes
 
 if TYPE_CHECKING:
     from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
@@ -52,9 +52,6 @@ class TalosHealthWiring(HealthWiring):
         )
 
 
-IMPLEMENTATION = TalosHealthWiring()
-
-
 def inspect_talos_nodes(
     target: Target,
     context: Context,
@@ -78,6 +75,10 @@ def inspect_talos_nodes(
     all_nodes = talos_nodes(section, context)
     addresses = [all_nodes.normalize_address(node) for node in nodes] or all_nodes.nodes()
     fleet = talos_nodes(section.model_copy(update={"nodes": tuple(addresses)}), context, shares_connections=True)
+    etcd = None
+    if with_health:
+        access = talos_member_access(target, context, fleet)
+        etcd = make_etcd_check(target, context, seconds=deadline, deadline=deadline, access=access)
     return examine_talos(
         fleet,
         addresses,
@@ -86,9 +87,10 @@ def inspect_talos_nodes(
         deadline=deadline,
         open_api=open_api,
         roles=parse_client_identity(fleet.context()).roles,
-        etcd=make_etcd_check(target, context, seconds=deadline, deadline=deadline, nodes=fleet)
-        if with_health
-        else None,
+        etcd=etcd,
         snapshots=snapshot_facts,
         is_complete=not nodes,
     )
+
+
+IMPLEMENTATION = TalosHealthWiring()
