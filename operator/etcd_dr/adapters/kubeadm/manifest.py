@@ -22,9 +22,9 @@ from etcd_dr.adapters.nodes.launch.settings import EtcdStart, find_join_settings
 from etcd_dr.adapters.nodes.launch.trace import UnreadableHost, trace
 from etcd_dr.adapters.nodes.launch.values import UNKNOWN, LaunchCommand, Untraceable
 from etcd_dr.domain.nodes.etcd import ConfigFileFault, LaunchConfig, parse_flags
+from etcd_dr.domain.nodes.pod_variables import expand_references
 from etcd_dr.domain.nodes.probes import liveness_seconds
 from etcd_dr.domain.nodes.report import PodManifest
-from etcd_dr.domain.pods.statefulset import expand_references
 from etcd_dr.domain.yaml_loader import load_yaml
 from etcd_dr.domain.yaml_text import dump_yaml
 

@@ -29,13 +29,13 @@ from etcd_dr.adapters.pods.port_forward import raise_if_forward_is_denied
 from etcd_dr.adapters.pods.selinux import READ_CONTEXTS, SelinuxLevels, stable_level
 from etcd_dr.adapters.pods.statefulset import StatefulSetApi
 from etcd_dr.adapters.programs import ProgramResult, StdinFeed, Write
+from etcd_dr.domain.nodes.pod_variables import expand_references
 from etcd_dr.domain.pods.statefulset import (
     STATEFULSET_LABEL,
     Document,
     StatefulSet,
     StatefulSetReport,
     container_status,
-    expand_references,
 )
 from etcd_dr.errors import (
     ApiDenied,

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from etcd_dr.domain.members.observation import NOT_PROBED, ProbeResult
+from etcd_dr.domain.nodes.pod_variables import expand_references
 
 Document = Mapping[str, Any]
 ReferencedData = Mapping[tuple[str, str], Mapping[str, str]]
@@ -32,7 +33,6 @@ BITNAMI_CONFIG_FILE = "/opt/bitnami/etcd/conf/etcd.yaml"
 The script ignores other files in that directory, including the `etcd.conf.yml` that some chart versions create
 (bitnami/containers, run.sh and etcd-env.sh).
 """
-_REFERENCE = re.compile(r"\$\$|\$\((\w+)\)")
 _VARIABLE = re.compile(r"\$(?:\{(\w+)\}|(\w+))")
 _VERSION = re.compile(r":v?(\d+\.\d+\.\d+)[^/]*$")
 _SHELLS = ("sh", "bash", "ash", "dash")
@@ -283,11 +283,6 @@ class _InlineValue(str):
     """An environment value defined directly in the template. Only these values can contain `$(NAME)` references."""
 
     __slots__ = ()
-
-
-def expand_references(text: str, environment: Mapping[str, str]) -> str:
-    """Expand `$(NAME)` references as the kubelet does. Unknown references are kept, and `$$` becomes `$`."""
-    return _REFERENCE.sub(lambda match: environment.get(match[1], match[0]) if match[1] else "$", text)
 
 
 def volume_sources(volume: Document) -> Iterator[tuple[str, str, Document]]:
