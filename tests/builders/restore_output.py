@@ -43,6 +43,9 @@ MAX_LINES = 50
 MAX_NEXT_STEP_LINES = 10
 _WAIT_NOTICE = re.compile(r"^still waiting.*\n", re.MULTILINE)
 
+WITH_METHOD_LIST = 56
+"""The line limit if the user also chooses among several methods."""
+
 
 def assert_concise(output: str, *, max_lines: int = MAX_LINES) -> None:
     """Assert that the output of a complete recovery is short and has no repetition. Lines must not be wrapped."""

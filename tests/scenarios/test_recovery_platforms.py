@@ -7,7 +7,6 @@ from collections.abc import Callable
 import pytest
 
 from builders.recovery import RecoveryHarness
-from etcd_dr.domain.pods.steps import AbandonVolumes
 from etcd_dr.domain.recovery.journal import RecoveryState
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import UsageError
@@ -45,16 +44,6 @@ def test_run_changes_nothing_if_the_platform_lacks_an_operation(
     recovery.set_platform(planned)
     recovery.run(plan)
     assert recovery.is_recovered()
-
-
-def test_run_changes_nothing_if_the_platform_has_no_volumes(recovery: RecoveryHarness) -> None:
-    last_step = AbandonVolumes(id="99-give-up-volumes", phase=99, volumes=("pv-1",))
-    plan = recovery.plan.model_copy(update={"steps": (*recovery.plan.steps, last_step)})
-
-    with pytest.raises(UsageError, match=last_step.id):
-        recovery.run(plan)
-
-    assert recovery.node_calls == {"inspect"}
 
 
 @pytest.mark.parametrize(

@@ -169,12 +169,6 @@ def list_members(target: Target, context: Context) -> Sequence[Member]:
         return ()
 
 
-def platform_for_hints(target: Target) -> str:
-    """Return the platform, which `etcd.kubeadm` implies even without node access, as in the Helm chart."""
-    is_kubeadm = target.etcd is not None and target.etcd.kubeadm
-    return target.runs_on or ("static-pod" if is_kubeadm else "")
-
-
 def mass_deletion_thresholds(target: Target) -> MassDeletionThresholds | None:
     from etcd_dr.domain.snapshots.mass_deletion import MassDeletionThresholds
 

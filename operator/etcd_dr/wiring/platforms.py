@@ -15,6 +15,7 @@ from etcd_dr.ports.context import Cancellation, Context
 if TYPE_CHECKING:
     from etcd_dr.adapters.nodes.shell import NodeSession
     from etcd_dr.ports.control_plane import ControlPlane
+    from etcd_dr.ports.nodes import ConfiguredNodes
 
 _InterfaceT = TypeVar("_InterfaceT")
 
@@ -27,7 +28,7 @@ def load_wiring(platform: str, module: str, interface: type[_InterfaceT]) -> _In
 class NodeWiring:
     """Opens the nodes of a `control_plane` section. Each configurable platform implements it in its `nodes` module."""
 
-    def open_nodes(self, section: ControlPlaneSection, cancellation: Cancellation) -> ControlPlane:
+    def open_nodes(self, section: ControlPlaneSection, cancellation: Cancellation) -> ConfiguredNodes:
         raise NotImplementedError
 
     def open_control_plane(self, target: Target, context: Context) -> ControlPlane:
@@ -49,7 +50,7 @@ def node_wiring(platform: str) -> NodeWiring:
     return load_wiring(platform, "nodes", NodeWiring)
 
 
-def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> ControlPlane:
+def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> ConfiguredNodes:
     """Return the configured nodes without connecting to them. The caller must close the result."""
     return node_wiring(section.platform).open_nodes(section, cancellation)
 

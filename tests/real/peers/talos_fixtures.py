@@ -10,12 +10,14 @@ import contextlib
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from real.peers.local_cluster import EtcdBinaries
-from real.peers.talos import TalosRelease, TalosSettings, TalosSimulator
+
+if TYPE_CHECKING:
+    from real.peers.talos import TalosSimulator
 
 
 @pytest.fixture
@@ -43,6 +45,9 @@ def shared_talos(_module_talos: TalosSimulator, cached_yaml: None) -> TalosSimul
 
 @contextlib.contextmanager
 def _run_simulator(binaries: EtcdBinaries, *, release: str = "1.13.9", **settings: Any) -> Iterator[TalosSimulator]:
+    # Every test loads this plugin, and the tests of other platforms must not depend on Talos' packages.
+    from real.peers.talos import TalosRelease, TalosSettings, TalosSimulator  # noqa: PLC0415
+
     with tempfile.TemporaryDirectory(prefix="etcd-dr-talos-", ignore_cleanup_errors=True) as directory:
         talos_settings = TalosSettings(binaries=binaries, release=TalosRelease.parse(release), **settings)
         with TalosSimulator(Path(directory), settings=talos_settings) as simulator:

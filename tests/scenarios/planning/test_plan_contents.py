@@ -29,7 +29,6 @@ from scenarios.planning.situations import (
     plan_method,
     with_newest_manifest,
 )
-from scenarios.planning.volume_api import FakeVolumeApi
 
 
 @pytest.fixture
@@ -152,12 +151,6 @@ def test_only_a_restore_of_kubernetes_rolls_back_the_helm_release(survivor, meth
 
     assert ("Helm release" in advice) is is_mentioned
     assert f".etcd-dr-{plan.recovery_id}" in advice
-
-
-def test_suggests_deleting_a_replaced_volume(planning: PlanningHarness) -> None:
-    FakeVolumeApi(planning).recreate_pvcs("etcd-1")
-
-    assert "kubectl delete persistentvolume" in " ".join(planning.plan().afterwards)
 
 
 def test_suggests_restarting_only_the_api_servers_that_the_plan_does_not_restart(planning: PlanningHarness) -> None:

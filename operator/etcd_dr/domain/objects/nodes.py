@@ -1,4 +1,4 @@
-"""TODO."""
+"""Reads the identity, labels and taints of a Node object."""
 
 from __future__ import annotations
 

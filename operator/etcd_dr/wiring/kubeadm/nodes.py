@@ -9,12 +9,12 @@ from etcd_dr.adapters.nodes.this_host import is_container
 from etcd_dr.config.connections import ControlPlaneSection, StaticPodSection
 from etcd_dr.domain.nodes.discovery import NodeSetup
 from etcd_dr.ports.context import Cancellation
-from etcd_dr.ports.control_plane import ControlPlane
+from etcd_dr.ports.nodes import ConfiguredNodes
 from etcd_dr.wiring.platforms import NodeWiring
 
 
 class KubeadmNodeWiring(NodeWiring):
-    def open_nodes(self, section: ControlPlaneSection, cancellation: Cancellation) -> ControlPlane:
+    def open_nodes(self, section: ControlPlaneSection, cancellation: Cancellation) -> ConfiguredNodes:
         return open_nodes(section, cancellation)
 
     def with_detected_settings(

@@ -5,12 +5,12 @@ from __future__ import annotations
 from etcd_dr.adapters.local.nodes import open_nodes
 from etcd_dr.config.connections import ControlPlaneSection
 from etcd_dr.ports.context import Cancellation
-from etcd_dr.ports.control_plane import ControlPlane
+from etcd_dr.ports.nodes import ConfiguredNodes
 from etcd_dr.wiring.platforms import NodeWiring
 
 
 class LocalNodeWiring(NodeWiring):
-    def open_nodes(self, section: ControlPlaneSection, cancellation: Cancellation) -> ControlPlane:
+    def open_nodes(self, section: ControlPlaneSection, cancellation: Cancellation) -> ConfiguredNodes:
         return open_nodes(section, cancellation)
 
 

@@ -8,11 +8,12 @@ from etcd_dr.config.connections import ControlPlaneSection, EtcdInPods
 from etcd_dr.config.target import Target
 from etcd_dr.ports.context import Cancellation, Context
 from etcd_dr.ports.control_plane import ControlPlane
+from etcd_dr.ports.nodes import ConfiguredNodes
 from etcd_dr.wiring.platforms import NodeWiring
 
 
 class PodNodeWiring(NodeWiring):
-    def open_nodes(self, section: ControlPlaneSection, cancellation: Cancellation) -> ControlPlane:
+    def open_nodes(self, section: ControlPlaneSection, cancellation: Cancellation) -> ConfiguredNodes:
         return open_nodes(section, cancellation)
 
     def open_control_plane(self, target: Target, context: Context) -> ControlPlane:
