@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.kubeadm.certificates import can_renew, renewal_name
+from etcd_dr.domain.kubeadm.duplicate_manifests import find_duplicates
 from etcd_dr.domain.kubeadm.steps import (
     AwaitApiServer,
     AwaitNodes,
@@ -26,7 +27,6 @@ from etcd_dr.domain.kubeadm.steps import (
     StartStoppedKubelet,
     VerifyKubernetes,
 )
-from etcd_dr.domain.nodes.duplicate_manifests import find_duplicates
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery import steps
