@@ -12,7 +12,6 @@ from etcd_dr.wiring.platforms import load_wiring
 
 if TYPE_CHECKING:
     from etcd_dr.workflows.companions import CompanionRequest
-    from etcd_dr.workflows.nodes.compare import EnvironmentComparison
 
 
 def with_default_files(target: Target, context: Context) -> Target:
@@ -32,7 +31,3 @@ def make_files_request(target: Target, context: Context) -> CompanionRequest | N
         sources += load_wiring(NODE_FILES_PLATFORM, "backups", BackupWiring).disk_file_sources(target, context)
     sources += backup_wiring(target).api_file_sources(target, context)
     return CompanionRequest(sources, section) if sources else None
-
-
-def current_machine_configs(target: Target, context: Context) -> EnvironmentComparison | None:
-    return backup_wiring(target).api_files_comparison(target, context)

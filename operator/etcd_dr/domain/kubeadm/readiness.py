@@ -33,8 +33,6 @@ _NEXT_STEPS: dict[str, str] = {
         ShellCommand("kubeadmHostPaths: [/etc]"),
     ),
     RebuildCode.MANIFESTS_MISSING: hint(_ENABLE_FILES, NEW_SNAPSHOT_HINT),
-    RebuildCode.NOT_KUBEADM: "Keep the files that your distribution needs, such as its CA keys or its server token, "
-    "outside the cluster, or list them under `control_plane_files`.",
 }
 _DATA_CODES = (
     RebuildCode.SETTINGS_UNREADABLE,

@@ -42,6 +42,8 @@ NEXT_STEPS: dict[str, str] = {
         ShellCommand("etcd-dr docs hardened-clusters"),
     ),
     RebuildCode.KMS: "Make sure that the KMS, its key and its plugin are available without this cluster's machines.",
+    RebuildCode.NOT_KUBEADM: "Keep the files that your distribution needs, such as its CA keys or its server token, "
+    "outside the cluster, or list them under `control_plane_files`.",
 }
 
 

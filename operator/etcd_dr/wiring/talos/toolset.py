@@ -6,7 +6,7 @@ from functools import cached_property
 from typing import Self
 
 from etcd_dr.ports.talos import TalosFleet
-from etcd_dr.wiring.members import talos_nodes
+from etcd_dr.wiring.talos.members import talos_nodes
 from etcd_dr.wiring.toolset import ConfiguredToolset
 
 

@@ -114,8 +114,6 @@ def _fingerprint(node: str, files: Mapping[str, bytes]) -> NodeFingerprints:
 def compare_nodes(snapshot: Snapshot, environment: RestoreEnvironment) -> Iterator[EnvironmentDifference]:
     control_plane = environment.control_plane
     manifest = snapshot.manifest
-    if environment.machine_configs is not None:
-        yield from environment.machine_configs(snapshot, environment)
     if environment.platform_comparison is not None:
         yield from environment.platform_comparison(snapshot, environment)
     if control_plane is None:
@@ -269,7 +267,6 @@ class RestoreEnvironment:
     archive: Archive
     decoder: Callable[[], Decoder]
     control_plane: ControlPlane | None = None
-    machine_configs: EnvironmentComparison | None = None
     platform_comparison: EnvironmentComparison | None = None
     """Compares the node settings that are available only through the platform's API."""
     read_snapshots: Callable[[], Sequence[Snapshot]] = tuple
