@@ -42,7 +42,7 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.ports.operator import Leadership, Term
 from etcd_dr.wiring.copies import open_archives
-from etcd_dr.wiring.health import make_health_monitor
+from etcd_dr.wiring.health import can_inspect_unattended, make_health_monitor
 from etcd_dr.wiring.maintenance import maintenance_ports
 from etcd_dr.wiring.members import connect_etcd, key_counter, mass_deletion_thresholds
 from etcd_dr.wiring.stores import layout_of, open_store, remember_store_directory, with_external_backups
@@ -214,9 +214,8 @@ def make_controllers(
             digests = ChangeDigests(target.scratch_dir, late_after=recording_settings(target).late_after)
             etcd = connect_etcd(target.require_etcd(), context)
 
-        # Inspecting PVCs requires utility pods, which the operator creates only for a recovery.
         read_nodes = None
-        if (target.control_plane is not None and target.control_plane.pods is None) or target.talos is not None:
+        if can_inspect_unattended(target):
             read_nodes = partial(inspect_member_nodes, target, context, deadline=_NODE_TIMEOUT_SECONDS)
 
         scope = ClusterScope(

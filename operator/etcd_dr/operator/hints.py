@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from etcd_dr.domain.health.explanations import OUTAGE_CODES
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.errors import ForeignCluster
 from etcd_dr.hints import hint
 from etcd_dr.operator.status import ClusterState
@@ -18,8 +19,8 @@ def is_pod_reachable(state: ClusterState, mode: LeadershipMode) -> bool:
     """
     if mode is LeadershipMode.SURVIVAL:
         return False
-    if state.terms.platform == "pods":  # Kubernetes does not depend on an etcd that it runs.
-        return True
+    if get_platform(state.terms.platform).runs_inside_kubernetes:
+        return True  # Kubernetes does not depend on an etcd that it runs.
     recovery = state.recovery.value
     is_recovering = recovery is not None and not recovery.state.is_over
     has_other_data = state.last_failure is not None and state.last_failure.code == ForeignCluster.code

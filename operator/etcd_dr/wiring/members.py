@@ -31,7 +31,6 @@ from etcd_dr.wiring.platforms import load_wiring, node_wiring
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
-    from etcd_dr.adapters.talos.members import TalosNodes
     from etcd_dr.domain.snapshots.mass_deletion import MassDeletionThresholds
     from etcd_dr.ports.control_plane import ControlPlane
     from etcd_dr.workflows.health.count_keys import KeyCounter
@@ -111,19 +110,10 @@ class EmptyClusterObserver:
 
 
 def cluster_observer(
-    target: Target,
-    context: Context,
-    *,
-    total_seconds: float | None = None,
-    nodes: TalosNodes | None = None,
-    access: MemberAccess | None = None,
+    target: Target, context: Context, *, total_seconds: float | None = None, access: MemberAccess | None = None
 ) -> ClusterObserver:
     from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 
-    if nodes is not None:
-        from etcd_dr.wiring.talos.members import talos_member_access
-
-        access = talos_member_access(target, context, nodes)
     access = access or member_wiring(target).open_access(target, context)
     options = ObserveOptions(
         deadline_seconds=member_timeout_seconds(target, target.health, "timeout"),

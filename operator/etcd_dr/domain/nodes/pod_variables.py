@@ -1,4 +1,4 @@
-"""TODO."""
+"""Expands the variable references in a container's command and environment."""
 
 from __future__ import annotations
 
