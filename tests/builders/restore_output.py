@@ -30,11 +30,11 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.report import compose_report
 from etcd_dr.errors import EtcdDrError, NothingPossible
 from etcd_dr.workflows.recovery.check_results import CheckResults
+from etcd_dr.workflows.recovery.checked_plan import make_plan
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
 from etcd_dr.workflows.recovery.drafting import PlanDraft
 from etcd_dr.workflows.recovery.method_selection import choose_method, inspect_cluster
 from etcd_dr.workflows.recovery.overview import RecoveryOverview
-from etcd_dr.workflows.recovery.plan_checks import make_plan
 from etcd_dr.workflows.recovery.run import RecoveryOutcome
 
 Reassess = Callable[[RecoveryChoice], PlanningResult]

@@ -28,10 +28,10 @@ from etcd_dr.domain.nodes.expectations import ControlPlaneFacts, Expectations, R
 from etcd_dr.domain.nodes.installation import KUBELET_CONFIG_FILE, UpgradeBackup
 from etcd_dr.domain.nodes.report import NodeReport, UnitState
 from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, MemberVerdict, QuorumStatus
+from etcd_dr.domain.recovery.blockers import check_environment, check_findings
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.check_rules import needs_by_node
 from etcd_dr.domain.recovery.journal import RecoveryState
-from etcd_dr.domain.recovery.node_checks import check_environment, check_findings
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.version_plan import with_version_choice
 from etcd_dr.domain.retention.policy import RetentionPolicy, decide_retention

@@ -16,7 +16,8 @@ from etcd_dr.domain.kubeadm.node_fixes import with_node_fixes
 from etcd_dr.domain.kubeadm.steps import MoveDuplicateManifests, RenewCertificates, StartStoppedKubelet
 from etcd_dr.domain.nodes.environment import ENCRYPTION_KEYS_MISSING, EnvironmentDifference
 from etcd_dr.domain.nodes.report import NodeReport, PodManifest, UnitState
-from etcd_dr.domain.recovery import node_checks, steps
+from etcd_dr.domain.recovery import blockers as node_checks
+from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.check_rules import get_check_rules, needs_by_node
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.stored_steps import Step

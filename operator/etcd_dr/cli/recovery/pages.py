@@ -37,11 +37,11 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
     cause_label,
 )
+from etcd_dr.domain.recovery.blockers import check_environment
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.histories import describe_histories
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.recovery.losses import Loss, describe_loss
-from etcd_dr.domain.recovery.node_checks import check_environment
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import ManualStep, NodeFix, PlanStep
 from etcd_dr.domain.text import (

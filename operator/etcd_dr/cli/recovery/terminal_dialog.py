@@ -39,10 +39,10 @@ from etcd_dr.cli.snapshots.selection import parse_choice
 from etcd_dr.cli.wait_notices import WaitNotices
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, UserDeclaration
+from etcd_dr.domain.recovery.blockers import ignorable_checks
 from etcd_dr.domain.recovery.candidate import ROUTINE_REASONS, Ambiguity, Candidate, RestoreAlternative
 from etcd_dr.domain.recovery.check_rules import get_check_rules
 from etcd_dr.domain.recovery.method_choice import undeclared_members
-from etcd_dr.domain.recovery.node_checks import ignorable_checks
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.domain.recovery.version_advice import MATCH_VERSION_FLAG, describe_difference, describe_rollback

@@ -13,7 +13,7 @@ from etcd_dr.domain.kubeadm.reprovision_files import (
     KUBEADM_MANIFESTS,
 )
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
-from etcd_dr.domain.recovery.node_checks import with_override
+from etcd_dr.domain.recovery.blockers import with_override
 from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
 from etcd_dr.errors import NodeFault, RecoveryError
 from etcd_dr.ports.kubeadm import MachineFile

@@ -8,9 +8,9 @@ from datetime import datetime
 
 from etcd_dr.domain.nodes.api_endpoint import parse_api_endpoint
 from etcd_dr.domain.recovery.assessment import UserDeclaration
+from etcd_dr.domain.recovery.blockers import parse_ignored_checks
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.method_choice import RecoveryChoice
-from etcd_dr.domain.recovery.node_checks import parse_ignored_checks
 from etcd_dr.domain.snapshots.selection import selector_from_options
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import format_flags

@@ -27,10 +27,10 @@ from etcd_dr.workflows.readiness.store_checks import (
     raise_if_log_unreadable,
 )
 from etcd_dr.workflows.recovery.check_results import CheckResults
+from etcd_dr.workflows.recovery.checked_plan import CheckedSteps
 from etcd_dr.workflows.recovery.dialog import RecoveryDialog
-from etcd_dr.workflows.recovery.input_checks import CLUSTER_CHECK
 from etcd_dr.workflows.recovery.method_selection import Selection
-from etcd_dr.workflows.recovery.plan_checks import CheckedSteps
+from etcd_dr.workflows.recovery.prerequisites import CLUSTER_CHECK
 from etcd_dr.workflows.snapshots.verify import VerifyOutcome, verify_snapshot
 
 

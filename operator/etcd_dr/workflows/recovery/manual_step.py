@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.recovery.blockers import check_manual_repair
 from etcd_dr.domain.recovery.check_rules import needs_by_node
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.needs import Needs
-from etcd_dr.domain.recovery.node_checks import check_manual_repair
 from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.errors import HandsNeeded
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.preflight import examine_nodes
-from etcd_dr.workflows.recovery.settings_check import describe_trial, try_etcd_settings
+from etcd_dr.workflows.recovery.settings_trial import describe_trial, try_etcd_settings
 
 
 def await_manual_step(step: ManualStep, execution: RecoveryExecution) -> StepFacts:

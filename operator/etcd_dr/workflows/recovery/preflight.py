@@ -14,7 +14,8 @@ from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.readiness.kit import passed_check, skipped_check
-from etcd_dr.domain.recovery import node_checks, steps
+from etcd_dr.domain.recovery import blockers as node_checks
+from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.check_rules import get_check_rules, needs_by_node
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.needs import Needs
@@ -28,7 +29,7 @@ from etcd_dr.workflows.nodes.examine_setup import examine_setup
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.data_directories import check_restore_tool
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.settings_check import LOG_FINDINGS, describe_trial, try_etcd_settings
+from etcd_dr.workflows.recovery.settings_trial import LOG_FINDINGS, describe_trial, try_etcd_settings
 from etcd_dr.workflows.snapshots.commit import check_can_store
 from etcd_dr.workflows.store_writes import write_to_each_store
 

@@ -11,8 +11,8 @@ from etcd_dr.concurrency import run_all
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
+from etcd_dr.domain.recovery.blockers import check_findings, describe_unmet_needs, with_override
 from etcd_dr.domain.recovery.check_rules import needs_by_node
-from etcd_dr.domain.recovery.node_checks import check_findings, describe_unmet_needs, with_override
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import NodeError
 from etcd_dr.ports.control_plane import CheckableNode, ControlPlane

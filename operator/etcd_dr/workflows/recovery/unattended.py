@@ -9,10 +9,10 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planner import choose_candidate
 from etcd_dr.domain.recovery.version_comparison import VersionComparison
 from etcd_dr.workflows.recovery.check_results import CheckResults
+from etcd_dr.workflows.recovery.checked_plan import make_checked_plan
 from etcd_dr.workflows.recovery.dialog import PlanningDialog, RestoreRequest
 from etcd_dr.workflows.recovery.method_selection import Selection
 from etcd_dr.workflows.recovery.overview import RecoveryOverview
-from etcd_dr.workflows.recovery.plan_checks import make_checked_plan
 from etcd_dr.workflows.recovery.session import RecoverySession
 
 

@@ -9,8 +9,8 @@ from functools import partial
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
+from etcd_dr.domain.recovery.blockers import check_environment
 from etcd_dr.domain.recovery.journal import StepFacts
-from etcd_dr.domain.recovery.node_checks import check_environment
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.companions import CompanionFile
 from etcd_dr.domain.talos.config_comparison import ExpectedSecrets, check_firewalls, compare_secrets

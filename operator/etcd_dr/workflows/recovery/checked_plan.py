@@ -14,9 +14,9 @@ from pathlib import Path
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.readiness.kit import passed_check, warning_check
 from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.blockers import check_environment
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, StepFacts
-from etcd_dr.domain.recovery.node_checks import check_environment
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.text import format_count
 from etcd_dr.hints import combine_problems
@@ -27,8 +27,8 @@ from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.dialog import PlanningDialog, RestoreRequest
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.handlers import check_platform_supports
-from etcd_dr.workflows.recovery.input_checks import check_inputs
 from etcd_dr.workflows.recovery.method_selection import Selection
+from etcd_dr.workflows.recovery.prerequisites import check_prerequisites
 from etcd_dr.workflows.recovery.read_only_steps import CheckRun
 from etcd_dr.workflows.recovery.session import RecoverySession
 from etcd_dr.workflows.recovery.workload_preview import needs_preview, preview_workloads
@@ -60,7 +60,7 @@ def make_checked_plan(
     selection: Selection, request: RestoreRequest, checks: CheckResults, dialog: PlanningDialog, cleanup: ExitStack
 ) -> tuple[Plan | None, CheckedSteps]:
     """Check the inputs, make the plan, and check it. There is no plan only if `checks` has collected a failure."""
-    check_inputs(selection, request, checks)
+    check_prerequisites(selection, request, checks)
     plan = make_plan(selection, request, checks, dialog)
     if plan is None:
         return None, CheckedSteps()

@@ -9,7 +9,7 @@ from etcd_dr.domain.nodes.etcd import SettingsTrial
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.readiness.kit import skipped_check
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.node_checks import ETCD_SETTINGS, with_override
+from etcd_dr.domain.recovery.blockers import ETCD_SETTINGS, with_override
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import NodeError
 from etcd_dr.ports.control_plane import CheckableNode

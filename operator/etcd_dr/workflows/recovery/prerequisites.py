@@ -27,7 +27,7 @@ from etcd_dr.workflows.recovery.method_selection import Selection, raise_if_lock
 CLUSTER_CHECK = "cluster"
 
 
-def check_inputs(selection: Selection, request: RestoreRequest, checks: CheckResults) -> None:
+def check_prerequisites(selection: Selection, request: RestoreRequest, checks: CheckResults) -> None:
     session = selection.session
     method = selection.method
     assessment = selection.overview.assessment
