@@ -13,9 +13,11 @@ from etcd_dr.adapters.journal import DirectoryJournal, LocalWorkDirectories
 from etcd_dr.domain.cluster import compute_cluster_id, compute_member_id
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.talos.node_state import DATABASE_FILE
+from etcd_dr.domain.talos.steps import config_steps
 from etcd_dr.ports.programs import MemberRestoreRequest
 from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, run_plan
+from etcd_dr.workflows.talos.access import TalosAccess
 from fakes.member_log import MemberLogFile, bytes_field, varint_field, wal_frame
 from fakes.restorer import FakeRestorer
 from fakes.talos import UPLOAD_PATH
@@ -59,8 +61,10 @@ class TalosExecution(TalosHarness):
         ports = RecoveryPorts(
             tools=replace(self.ports, restorer=self.restorer),
             etcd=None,
-            talos=self.fleet,
-            read_config_files=lambda: {CONFIG_FILE: self.config_file.encode()} if plan.config_steps else {},
+            access=TalosAccess(
+                self.fleet,
+                read_config_files=lambda: {CONFIG_FILE: self.config_file.encode()} if config_steps(plan.steps) else {},
+            ),
             pause=self._pause,
             journal=DirectoryJournal(self.directory),
             workspaces=LocalWorkDirectories(self.directory),

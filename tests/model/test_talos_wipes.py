@@ -19,7 +19,7 @@ from etcd_dr.domain.recovery.journal import RecoveryState
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.talos import node_state as talos
 from etcd_dr.errors import EtcdDrError, EtcdError, SnapshotDamaged
-from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
+from etcd_dr.workflows.recovery.handlers import step_handlers
 from model.talos_execution import TalosExecution
 from model.talos_observation import SECRETS, etcd_spec, machine_config
 from model.talos_order import CHECKS, IRREVERSIBLE, OTHERS
@@ -209,4 +209,6 @@ def test_plan_does_not_adapt_to_an_unsuitable_node(title: str, condition: Condit
 
 
 def test_every_talos_step_is_classified() -> None:
-    assert {step for step in STEP_HANDLERS if step.__name__.startswith("Talos")} <= CHECKS | IRREVERSIBLE | OTHERS
+    assert {
+        step for step in step_handlers("talos") if step.__name__.startswith("Talos")
+    } <= CHECKS | IRREVERSIBLE | OTHERS

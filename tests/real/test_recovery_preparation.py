@@ -10,7 +10,7 @@ import pytest
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import parse_plan_file
 from etcd_dr.errors import NodeFault
-from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
+from etcd_dr.workflows.recovery.handlers import step_handlers
 from real.local_nodes import LocalNodes
 
 pytestmark = pytest.mark.suite("recovery")
@@ -31,13 +31,13 @@ def nodes(plane, tmp_path):
 
 
 def fail_after(monkeypatch, step_type):
-    handler = STEP_HANDLERS[step_type]
+    handler = step_handlers("local")[step_type]
 
     def execute(step, execution):
         handler.execute(step, execution)
         raise NodeFault("injected")
 
-    monkeypatch.setitem(STEP_HANDLERS, step_type, replace(handler, execute=execute))
+    monkeypatch.setitem(step_handlers("local"), step_type, replace(handler, execute=execute))
 
 
 def test_fault_in_any_step_before_the_switch_leaves_etcd_serving_and_an_abort_cleans_up(nodes, plane, monkeypatch):

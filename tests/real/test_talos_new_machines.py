@@ -375,8 +375,8 @@ def test_resumes_after_being_killed_in_every_step(start_site: StartSite, monkeyp
 
         return replace(handler, execute=execute)
 
-    for step_type, handler in handlers.STEP_HANDLERS.items():
-        monkeypatch.setitem(handlers.STEP_HANDLERS, step_type, kill_once_after(handler))
+    for step_type, handler in handlers.step_handlers("talos").items():
+        monkeypatch.setitem(handlers.step_handlers("talos"), step_type, kill_once_after(handler))
 
     with pytest.raises(Killed):
         site.run_plan()

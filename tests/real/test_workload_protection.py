@@ -17,7 +17,7 @@ from etcd_dr.domain.recovery.steps import PlaceData
 from etcd_dr.errors import NodeError
 from etcd_dr.workflows.recovery import compare_workloads, workload_step
 from etcd_dr.workflows.recovery.execution import RecoveryLimits
-from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
+from etcd_dr.workflows.recovery.handlers import step_handlers
 from real.local_nodes import LocalNodes
 from scenarios.documented_json import differences, examples
 
@@ -192,10 +192,10 @@ def test_another_machine_gives_the_remaining_members_the_same_edits(fresh_cluste
     site.document["encryption"] = {"recipients": [recipient], "identity_files": [str(tmp_path / "key")]}
     site.write()
     site.live()
-    install = STEP_HANDLERS[PlaceData]
+    install = step_handlers("local")[PlaceData]
     failing = replace(install, execute=lambda step, run: (fail if step.node == "m3" else install.execute)(step, run))
     with monkeypatch.context() as patch:
-        patch.setitem(STEP_HANDLERS, PlaceData, failing)
+        patch.setitem(step_handlers("local"), PlaceData, failing)
         assert "injected" in site.restore("--yes").err
     entries = [json.loads(path.read_text()) for path in (tmp_path / "state").rglob("0*.json")]
     shutil.rmtree(tmp_path / "state")

@@ -19,6 +19,7 @@ from etcd_dr.domain.talos import node_state as talos
 from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryLimits, RecoveryPorts
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, run_plan
+from etcd_dr.workflows.talos.access import TalosAccess
 from fakes.talos import FakeFleet, FakeTalosNode
 
 STORED_PLANS = Path(__file__).parents[1] / "unit" / "domain" / "recovery" / "stored_plans"
@@ -61,7 +62,7 @@ class TalosRunner:
         return RecoveryPorts(
             tools=replace(self._env.ports, files=AtomicFileSink()),
             etcd=self.etcd,
-            talos=self._fleet,
+            access=TalosAccess(self._fleet),
             pause=self._pause,
             journal=DirectoryJournal(self._env.directory / "state"),
             workspaces=LocalWorkDirectories(self._env.directory / "state"),

@@ -14,7 +14,7 @@ from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, StepFacts, entry_name
 from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
+from etcd_dr.workflows.recovery.handlers import step_handlers
 from fakes.durability import DurabilityTracker
 
 
@@ -50,10 +50,10 @@ class StepObserver:
 def observer(recovery: RecoveryHarness, monkeypatch: pytest.MonkeyPatch) -> Iterator[StepObserver]:
     with DurabilityTracker(recovery.directory).installed() as disk:
         observer = StepObserver(recovery, disk)
-        for step_type, handler in STEP_HANDLERS.items():
+        for step_type, handler in step_handlers("static-pod").items():
             execute = partial(observer.run, EntryKind.INTENT, handler.execute)
             undo = partial(observer.run, EntryKind.UNDO_INTENT, handler.undo) if handler.undo else None
-            monkeypatch.setitem(STEP_HANDLERS, step_type, replace(handler, execute=execute, undo=undo))
+            monkeypatch.setitem(step_handlers("static-pod"), step_type, replace(handler, execute=execute, undo=undo))
         yield observer
 
 

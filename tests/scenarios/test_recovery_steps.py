@@ -31,7 +31,7 @@ from etcd_dr.errors import (
 from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.recovery import cluster_steps
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
+from etcd_dr.workflows.recovery.handlers import step_handlers
 from fakes.control_plane import FakeNode
 from fakes.etcd import FakeEtcdMember, FakeMember
 
@@ -267,7 +267,7 @@ def execution(recovery: RecoveryHarness) -> Iterator[RecoveryExecution]:
 
 
 def execute(step: Step, execution: RecoveryExecution) -> StepFacts:
-    return STEP_HANDLERS[type(step)].execute(step, execution)
+    return step_handlers(execution.plan.platform)[type(step)].execute(step, execution)
 
 
 def removal_step(member: FakeMember) -> Step:
@@ -350,7 +350,7 @@ def test_undo_removes_the_learner_despite_an_interrupted_request(
     execute(ADD, execution)
     recovery.admins.lost_responses.add("remove_member")
 
-    STEP_HANDLERS[AddLearner].undo(ADD, execution)
+    step_handlers(execution.plan.platform)[AddLearner].undo(ADD, execution)
 
     assert not learner_ids(recovery)
 

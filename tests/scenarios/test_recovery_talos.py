@@ -37,10 +37,9 @@ from etcd_dr.errors import (
     NodeFault,
     VerificationFailed,
 )
-from etcd_dr.workflows.recovery import member_steps
-from etcd_dr.workflows.recovery.cluster_steps import await_members
 from etcd_dr.workflows.talos import data_backup as talos_backup
 from etcd_dr.workflows.talos import joining as talos_joining
+from etcd_dr.workflows.talos import member_steps
 from etcd_dr.workflows.talos import node_steps as talos_steps
 from fakes.talos import FakeTalosNode
 from scenarios.talos_runner import CP1_ADDRESS, CP2_ADDRESS, CP3_ADDRESS, TalosRunner
@@ -412,7 +411,7 @@ def wait_for_cp2(runner: TalosRunner) -> StepFacts:
     step = TalosAwaitMembers(
         via=CP1_ADDRESS, nodes=(CP2_ADDRESS,), may_be_absent=("a2",), deadline_seconds=3600, **STEP_FIELDS
     )
-    return runner.execute(await_members, step)
+    return runner.execute(talos_joining.await_voters, step)
 
 
 def wait_expecting_stuck_learner(runner: TalosRunner) -> EtcdDrError:

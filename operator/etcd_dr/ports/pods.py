@@ -10,9 +10,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 
+@runtime_checkable
 class Volumes(Protocol):
     """Manages the volumes of one StatefulSet. Call `close` when done."""
 

@@ -4,41 +4,48 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from datetime import timedelta
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from etcd_dr.adapters.context import CancellablePause
-from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane
+from etcd_dr.ports.etcd import AdminConnector
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
-from etcd_dr.ports.pods import Volumes
 from etcd_dr.wiring.members import (
     connect_etcd,
 )
-from etcd_dr.wiring.recovery import is_driven_by_talos, recoveries_dir, recovery_journal
+from etcd_dr.wiring.platforms import load_wiring
+from etcd_dr.wiring.recovery import recoveries_dir, recovery_journal
 from etcd_dr.wiring.toolset import ConfiguredToolset, snapshot_limits
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.store_writes import with_more_stores
 
 if TYPE_CHECKING:
-    from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
+    from etcd_dr.workflows.recovery.execution import PlatformAccess, RecoveryLimits, RecoveryPorts
 
 
-def recovery_limits(target: Target) -> RecoveryLimits:
-    from etcd_dr.workflows.recovery.execution import RecoveryLimits, talos_recovery_limits
+class ExecutionWiring:
+    """Builds the ports that depend on the platform. A platform can override it in its `execution` module."""
 
-    if not is_driven_by_talos(target):
+    def connect_etcd(self, target: Target, context: Context) -> AdminConnector | None:
+        return connect_etcd(target.require_etcd(), context)
+
+    def access(self, target: Target, context: Context) -> PlatformAccess:
+        from etcd_dr.workflows.recovery.execution import PlatformAccess
+
+        return PlatformAccess()
+
+    def limits(self, target: Target) -> RecoveryLimits:
+        from etcd_dr.workflows.recovery.execution import RecoveryLimits
+
         return RecoveryLimits(snapshot=snapshot_limits(target))
-    section = target.require_talos()
-    return talos_recovery_limits(
-        request_seconds=section.request_timeout.total_seconds(),
-        reboot_seconds=section.reboot_timeout.total_seconds(),
-        snapshot=snapshot_limits(target),
-    )
+
+
+def execution_wiring(target: Target) -> ExecutionWiring:
+    return load_wiring(target.control_platform, "execution", ExecutionWiring)
 
 
 def _without_lost_endpoints(target: Target) -> Target:
@@ -67,14 +74,13 @@ def recovery_ports(
     snapshot.
     """
     from etcd_dr.adapters.journal import LocalWorkDirectories
-    from etcd_dr.wiring.talos.credentials import user_config_files
     from etcd_dr.workflows.recovery.execution import RecoveryPorts
 
     # Unlike a scheduled snapshot, a recovery waits for a slow stream for as long as it makes progress.
     unlimited = {"total_timeout": timedelta(seconds=UNLIMITED_SECONDS)}
     target = target.replace(snapshot=target.snapshot.model_copy(update=unlimited))
-    on_talos = is_driven_by_talos(target)
-    etcd = None if on_talos and target.etcd is None else connect_etcd(target.require_etcd(), context)
+    platform = execution_wiring(target)
+    etcd = platform.connect_etcd(target, context)
 
     def api_server(access: ApiAccess) -> ApiServer:
         # The kubernetes library takes a second to load, and is not needed until etcd is running again.
@@ -82,13 +88,6 @@ def recovery_ports(
 
         return open_api_server(access)
 
-    def volumes(section: PodsSection) -> Volumes:
-        from etcd_dr.adapters.pods.statefulset import open_statefulset
-        from etcd_dr.adapters.pods.volumes import StatefulSetVolumes
-
-        return StatefulSetVolumes(open_statefulset(section))
-
-    pods = target.control_plane.pods if target.control_plane is not None else None
     tools = ConfiguredToolset(_without_lost_endpoints(target), context, archive)
     journal_store = None if no_store_writes or archive is None else with_more_stores(archive, unselected_stores)
     return RecoveryPorts(
@@ -100,12 +99,10 @@ def recovery_ports(
         ),
         workspaces=LocalWorkDirectories(recoveries_dir(state_dir, cluster)),
         control_plane=control_plane,
-        talos=tools.fleet if on_talos else None,
-        read_config_files=partial(user_config_files, target),
+        access=platform.access(target, context),
         kubernetes=api_server,
-        volumes=partial(volumes, pods) if pods is not None else None,
         has_store=archive is not None,
         no_store_writes=no_store_writes,
-        limits=recovery_limits(target),
+        limits=platform.limits(target),
         unselected_stores=unselected_stores,
     )

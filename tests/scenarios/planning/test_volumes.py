@@ -22,6 +22,7 @@ from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import AwaitCluster, Preflight, SetDataAside, StartEtcd, StopEtcd, VerifyCluster
 from etcd_dr.errors import StepFailed
+from etcd_dr.workflows.pods.volume_steps import VolumeAccess
 from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.run import abort_recovery, resume_recovery, run_plan
 from scenarios.planning.volume_api import ALL_PODS, FakeVolumeApi
@@ -374,7 +375,7 @@ def ports(planning: PlanningHarness, volumes: FakeVolumeApi, tmp_path: Path) -> 
         DirectoryJournal(root),
         LocalWorkDirectories(root),
         planning.plane,
-        volumes=lambda: StatefulSetVolumes(api),
+        access=VolumeAccess(lambda: StatefulSetVolumes(api)),
         no_store_writes=True,
     )
 

@@ -19,8 +19,9 @@ from etcd_dr.config.load import parse_config
 from etcd_dr.config.model import Config
 from etcd_dr.config.target import Target
 from etcd_dr.errors import ConfigError, EtcdDrError, UsageError
-from etcd_dr.wiring.execution import recovery_limits
-from etcd_dr.workflows.recovery.execution import TALOS_LIMITS, RecoveryLimits
+from etcd_dr.wiring.execution import execution_wiring
+from etcd_dr.workflows.recovery.execution import RecoveryLimits
+from etcd_dr.workflows.talos.limits import TALOS_LIMITS
 
 ETCD = "etcd: {endpoints: [https://m1:1], cacert: /ca}"
 ONE_CLUSTER = f"""
@@ -392,7 +393,7 @@ def test_configured_timeouts_extend_but_never_shorten_recovery_deadlines() -> No
 
     def limits(cluster: str) -> RecoveryLimits:
         target = resolve(ONE_CLUSTER.replace(ETCD, cluster))
-        return replace(recovery_limits(target), snapshot=TALOS_LIMITS.snapshot)
+        return replace(execution_wiring(target).limits(target), snapshot=TALOS_LIMITS.snapshot)
 
     deadlines = {"call_deadline": 40, "change_deadline": 120, "reboot_deadline": 3600, "stall_deadline": 180}
     assert limits(slow) == replace(TALOS_LIMITS, **deadlines)

@@ -1,4 +1,4 @@
-"""TODO."""
+"""Liveness probes for etcd containers."""
 
 from __future__ import annotations
 

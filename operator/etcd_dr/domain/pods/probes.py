@@ -1,4 +1,4 @@
-"""Liveness probes for etcd containers."""
+"""The liveness probes of the members in a StatefulSet."""
 
 from __future__ import annotations
 

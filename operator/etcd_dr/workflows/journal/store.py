@@ -43,7 +43,7 @@ from etcd_dr.domain.recovery.journal import (
     validate_entries,
 )
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.stored_steps import Step
+from etcd_dr.domain.recovery.steps import PlanStep
 from etcd_dr.domain.signatures import SignatureCheck, SignedRecord
 from etcd_dr.errors import (
     Busy,
@@ -450,7 +450,7 @@ class JournalRecorder:
         self,
         kind: EntryKind,
         *,
-        step: Step | None = None,
+        step: PlanStep | None = None,
         detail: str = "",
         seconds: float | None = None,
         facts: StepFacts | None = None,

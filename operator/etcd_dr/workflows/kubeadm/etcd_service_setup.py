@@ -20,6 +20,9 @@ from etcd_dr.ports.kubeadm import MachineFile
 from etcd_dr.workflows.kubeadm.access import Files, checked_list, kubeadm_node, planned_setup, registration_of
 from etcd_dr.workflows.recovery import member_steps
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.member_client import (
+    open_member_with_quorum,
+)
 
 _CATCH_UP_SECONDS = 600.0
 
@@ -76,7 +79,7 @@ def issue_key_pair(pair: KeyPairPaths, files: Files, *, host_name: str, address:
 
 def read_members(step: JoinControlPlane, execution: RecoveryExecution) -> Sequence[Member]:
     def read() -> Sequence[Member]:
-        with member_steps.open_member_with_quorum(step, execution) as client:
+        with open_member_with_quorum(step, execution) as client:
             return client.members()
 
     return execution.retry(read, retryable_reasons=member_steps.RETRYABLE_MEMBERSHIP_REASONS)

@@ -8,11 +8,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 
-from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.kubeadm.machine_findings import relaxes_webhooks
 from etcd_dr.domain.kubeadm.steps import (
     AwaitApiServer,
@@ -23,11 +22,8 @@ from etcd_dr.domain.kubeadm.steps import (
     VerifyKubernetes,
 )
 from etcd_dr.domain.nodes.api_servers import control_plane_problems
-from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.plan import API_SERVER
-from etcd_dr.domain.recovery.steps import RemoveAddresses
-from etcd_dr.domain.stale_state import parse_masterlease_address
 from etcd_dr.errors import KubernetesError, NodeError, NodeFault
 from etcd_dr.ports.kubernetes import ApiServer
 from etcd_dr.workflows.kubeadm.access import read_waiting_kubelets
@@ -41,6 +37,7 @@ from etcd_dr.workflows.kubeadm.api_server import (
 from etcd_dr.workflows.kubeadm.webhook_steps import list_relaxed_webhooks
 from etcd_dr.workflows.kubeadm.worker_reports import HEARTBEAT_WAIT_SECONDS, await_workers, find_stranded_webhooks
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
+from etcd_dr.workflows.recovery.restored_keys import read_restored_revision
 
 _LEADER_ELECTED_COMPONENTS = ("kube-controller-manager", "kube-scheduler")
 _FAILED_POD_PAUSE_SECONDS = 5.0
@@ -102,28 +99,6 @@ def restart_kubelet(step: RestartKubelet, execution: RecoveryExecution) -> StepF
         return {"restarted": False, "why": error.message}
 
 
-def remove_addresses(step: RemoveAddresses, execution: RecoveryExecution) -> StepFacts:
-    removed = delete_restored_keys(filter(parse_masterlease_address, step.keys), step.endpoint, execution)
-    return {"removed": ", ".join(key.rpartition("/")[2] for key in removed)}
-
-
-def delete_restored_keys(keys: Iterable[str], endpoint: str, execution: RecoveryExecution) -> list[str]:
-    """Delete the etcd keys that have not been updated since the restore, and return them."""
-    restored_revision = _restored_revision(execution)
-    limits = execution.limits
-    removed = []
-    with execution.admin(endpoint) as admin:
-        for key in keys:
-            raw_key = key.encode()
-            versions = execution.retry(partial(admin.sample_keys, [raw_key], deadline=limits.call_deadline))
-            revision = KeyVersion.parse(versions[raw_key]).revision if versions.get(raw_key) is not None else 0
-            if not 0 < revision <= restored_revision:
-                continue
-            if execution.retry(partial(admin.delete_unchanged, raw_key, revision, deadline=limits.change_deadline)):
-                removed.append(key)
-    return removed
-
-
 def await_api_server(step: AwaitApiServer, execution: RecoveryExecution) -> StepFacts:
     try:
         with open_api_server(step.node, execution, seconds=step.deadline_seconds) as poller:
@@ -159,7 +134,7 @@ def _run_test_pod(poller: ApiServerPoller, *, avoids_stranded_webhooks: bool = T
     def advance_test(server: ApiServer) -> StepFacts:
         nonlocal last_failure, stranded, checked_at
         if avoids_stranded_webhooks and clock.monotonic() - checked_at >= HEARTBEAT_WAIT_SECONDS:
-            since = _restored_revision(execution)
+            since = read_restored_revision(execution)
             webhooks = find_stranded_webhooks(server, since=since, deadline=limits.change_deadline)
             stranded = [webhook.name for webhook in webhooks]
             checked_at = clock.monotonic()
@@ -185,7 +160,7 @@ def await_nodes(step: AwaitNodes, execution: RecoveryExecution) -> StepFacts:
 
     The result lists all nodes with no kubelet heartbeat since the restore, including workers and lost machines.
     """
-    restored_revision = _restored_revision(execution)
+    restored_revision = read_restored_revision(execution)
     limits = execution.limits
 
     def check(server: ApiServer, hosts: Mapping[str, str]) -> None:
@@ -228,7 +203,9 @@ def _check_operator(poller: ApiServerPoller) -> StepFacts:
     """Note whether scheduled snapshots can continue. The recovery does not wait for the operator."""
     execution = poller.execution
     try:
-        pods = poller.server.operator_pods(since=_restored_revision(execution), deadline=execution.limits.call_deadline)
+        pods = poller.server.operator_pods(
+            since=read_restored_revision(execution), deadline=execution.limits.call_deadline
+        )
     except KubernetesError:
         return {}
     if not pods:
@@ -266,7 +243,7 @@ def _release_stale_leases(server: ApiServer, execution: RecoveryExecution) -> li
     """
     if execution.plan.kubernetes_gap:
         return []
-    restored_revision = _restored_revision(execution)
+    restored_revision = read_restored_revision(execution)
     limits = execution.limits
     released = []
     for component in _LEADER_ELECTED_COMPONENTS:
@@ -278,10 +255,3 @@ def _release_stale_leases(server: ApiServer, execution: RecoveryExecution) -> li
         ):
             released.append(component)
     return released
-
-
-def _restored_revision(execution: RecoveryExecution) -> int:
-    """Return the new cluster's initial revision, or 0 if the recovery did not create a new cluster."""
-    verified = execution.facts_of(steps.VerifyCluster) if execution.plan.expected is not None else None
-    revision = (verified or {}).get("current_revision")
-    return revision if isinstance(revision, int) else 0

@@ -7,9 +7,11 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
 from contextlib import suppress
+from functools import partial
 
 from etcd_dr.domain.kubeadm.copied_files import adapt_file
 from etcd_dr.domain.kubeadm.etcd_service import UNIT
@@ -31,7 +33,7 @@ from etcd_dr.domain.kubeadm.steps import (
 )
 from etcd_dr.domain.nodes.node_objects import MachineName, NodeMarks, find_node, find_old_nodes
 from etcd_dr.domain.recovery.journal import StepFacts
-from etcd_dr.errors import NodeError, NodeFault
+from etcd_dr.errors import Cancelled, NodeError, NodeFault
 from etcd_dr.ports.kubeadm import MachineFile
 from etcd_dr.ports.kubernetes import ClusterObjects
 from etcd_dr.workflows.kubeadm import etcd_service_setup
@@ -52,9 +54,12 @@ from etcd_dr.workflows.kubeadm.access import (
     run_kubeadm,
     shared_files,
 )
-from etcd_dr.workflows.kubeadm.kubernetes_steps import delete_restored_keys
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.member_steps import await_earlier_joins, remove_promoted
+from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
+from etcd_dr.workflows.recovery.member_client import (
+    open_member_with_quorum,
+)
+from etcd_dr.workflows.recovery.member_steps import RETRYABLE_MEMBERSHIP_REASONS, find_by_peer_urls, remove_by_peer_urls
+from etcd_dr.workflows.recovery.restored_keys import delete_restored_keys
 
 # The add-on phase would overwrite a customized kube-proxy or CoreDNS, and `mark_node` replaces mark-control-plane.
 _SKIPPED_INIT_PHASES = "preflight,certs,kubeconfig,etcd,mark-control-plane,addon"
@@ -167,7 +172,7 @@ def join_control_plane(step: JoinControlPlane, execution: RecoveryExecution) -> 
     _install_files(step.node, files, execution)
     _delete_own_node(step, execution)  # kubeadm rejects the Node that an interrupted join has registered.
 
-    await_earlier_joins(step, execution, seconds=KUBEADM_SECONDS)
+    _await_earlier_joins(step, execution, seconds=KUBEADM_SECONDS)
 
     settings = read_live_settings(execution)
     if (service := selection.etcd_service) is not None:
@@ -226,11 +231,28 @@ def _run_join(step: JoinControlPlane, execution: RecoveryExecution) -> None:
         run_kubeadm(execution, step.node, *arguments)
 
 
+def _await_earlier_joins(step: JoinControlPlane, execution: RecoveryExecution, *, seconds: float) -> None:
+    """Wait until the members that join earlier in the same phase are voters. etcd accepts one learner at a time."""
+    earlier_steps = itertools.takewhile(lambda planned: planned.id != step.id, execution.plan.steps)
+    joins = [join for join in earlier_steps if isinstance(join, JoinControlPlane) and join.phase == step.phase]
+
+    def check(join: JoinControlPlane) -> None:
+        if execution.has_failed.is_set():
+            raise Cancelled(f"{step.node} did not join because an earlier join failed")
+        with open_member_with_quorum(step, execution) as client:
+            member = find_by_peer_urls(client, join.peer_urls)
+        if member is None or member.is_learner:
+            raise ConditionNotMet(f"the member on {join.node} has not joined yet")
+
+    for join in joins:
+        execution.retry(partial(check, join), retryable_reasons=RETRYABLE_MEMBERSHIP_REASONS, seconds=seconds)
+
+
 def undo_join(step: JoinControlPlane, execution: RecoveryExecution) -> StepFacts:
     if execution.plan.expected is not None:  # The abort discards the entire new cluster.
         return make_blank(step, execution)
     run_kubeadm(execution, step.node, "version")  # An interrupted join may still be about to add the member.
-    facts = remove_promoted(step, execution) | make_blank(step, execution)
+    facts = remove_by_peer_urls(step, step.peer_urls, execution) | make_blank(step, execution)
     _delete_own_node(step, execution)
     return facts
 

@@ -8,12 +8,11 @@ from etcd_dr.domain.kubeadm.steps import (
     StartFirstApiServer,
     StartStoppedKubelet,
 )
-from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.assessment import MemberVerdict
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.errors import NodeFault
-from etcd_dr.ports.control_plane import KUBELET_STOPPED, POD_NOT_STARTED, KubeletNode
+from etcd_dr.ports.control_plane import KUBELET_STOPPED, KubeletNode
+from etcd_dr.workflows.recovery import node_steps
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 
 
@@ -48,34 +47,34 @@ def stop_kubelet(step: StartStoppedKubelet, execution: RecoveryExecution) -> Ste
     if not step.was_etcd_running:
         node = execution.kubelet_node(step.node)
         node.set_kubelet_running(is_running=False, deadline=execution.limits.node_deadline)
-    plan = execution.plan
-    has_etcd_pod = get_platform(plan.platform).has_kubelet and any(m.node == step.node for m in plan.facts.members)
-    if has_etcd_pod and not any(isinstance(other, steps.StopEtcd) and other.node == step.node for other in plan.steps):
-        start_etcd_as_before(step.node, execution)  # Undoing the start of etcd has moved its manifest away.
     return {}
 
 
-def start_etcd_as_before(name: str, execution: RecoveryExecution) -> bool:
-    """Start etcd during an abort. Return False if its manifest is back, but it stays down as it was before."""
-    expected_reasons = [KUBELET_STOPPED] if _start_kubelet_for_undo(name, execution) else []
-    if not any(m.node == name and m.verdict == MemberVerdict.ANSWERS for m in execution.plan.facts.members):
-        expected_reasons.append(POD_NOT_STARTED)  # For example, the manifest of a failed upgrade is back.
-    try:
-        execution.node(name).start_etcd(recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline)
-    except NodeFault as error:
-        if error.context.get("reason") not in expected_reasons:
-            raise
-        return False
-    return True
+def stop_kubelet_of_etcd_pod(step: StartStoppedKubelet, execution: RecoveryExecution) -> StepFacts:
+    """Undo the step in a cluster whose members are static pods."""
+    stop_kubelet(step, execution)
+    plan = execution.plan
+    has_etcd_pod = any(m.node == step.node for m in plan.facts.members)
+    if has_etcd_pod and not any(isinstance(other, steps.StopEtcd) and other.node == step.node for other in plan.steps):
+        _start_etcd_as_before(step.node, execution)  # Undoing the start of etcd has moved its manifest away.
+    return {}
+
+
+def undo_stop_etcd(step: steps.StopEtcd, execution: RecoveryExecution) -> StepFacts:
+    was_running = node_steps.revert_launch_settings(step.node, execution)
+    return {"started": was_running and _start_etcd_as_before(step.node, execution)}
+
+
+def _start_etcd_as_before(name: str, execution: RecoveryExecution) -> bool:
+    tolerated_reasons = [KUBELET_STOPPED] if _start_kubelet_for_undo(name, execution) else []
+    return node_steps.start_etcd_as_before(name, execution, tolerated_reasons=tolerated_reasons)
 
 
 def start_writers_as_before(step: steps.FenceWriters, execution: RecoveryExecution) -> StepFacts:
     was_kubelet_stopped = _start_kubelet_for_undo(step.node, execution)
     if not was_kubelet_stopped:
         _clear_kubelet_cache(step.node, execution)
-    node = execution.fencing_node(step.node)
-    writers = node.lift_fence(recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline)
-    return {"writers": ", ".join(writers)}
+    return node_steps.lift_fence(step, execution)
 
 
 def _clear_kubelet_cache(name: str, execution: RecoveryExecution) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, closing, suppress
+from dataclasses import dataclass
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import format_etcd_id
@@ -20,21 +21,33 @@ from etcd_dr.domain.pods.volumes import RELEASED_AT_ANNOTATION, find_volume_prob
 from etcd_dr.domain.recovery.journal import EntryKind, StepFacts
 from etcd_dr.errors import KubernetesError, NodeFault, ResourceConflict, UsageError, VerificationFailed
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.pods import Volumes
-from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
+from etcd_dr.workflows.recovery.execution import ConditionNotMet, PlatformAccess, RecoveryExecution
 
 _CLEARED_ANNOTATIONS = {ABANDONED_ANNOTATION: "", RELEASED_AT_ANNOTATION: ""}
 
 
+@dataclass(frozen=True)
+class VolumeAccess(PlatformAccess):
+    """Gives the recovery steps access to the StatefulSet's volumes."""
+
+    open_volumes: Callable[[], Volumes]
+
+    def supports(self, protocol: type, control_plane: ControlPlane) -> bool:
+        return protocol is Volumes or super().supports(protocol, control_plane)
+
+
 def _open_volumes(execution: RecoveryExecution) -> AbstractContextManager[Volumes]:
-    if execution.ports.volumes is None:
+    access = execution.ports.access
+    if not isinstance(access, VolumeAccess):
         raise UsageError(
             "the plan is for etcd in pods, but the configuration does not specify a StatefulSet",
             subject=f"recovery {execution.recovery_id}",
             next_step="Resume with the configuration that was used to create the plan, or specify --statefulset "
             "NAMESPACE/NAME.",
         )
-    return closing(execution.ports.volumes())
+    return closing(access.open_volumes())
 
 
 def reserve_volume(step: ReserveVolume, execution: RecoveryExecution) -> StepFacts:

@@ -2,49 +2,45 @@
 
 - While waiting, the steps monitor the etcd processes that the recovery started, so that a crash is reported promptly.
 - Members are identified by ID, because their names can be temporarily missing (siderolabs/talos PR 13797).
-- If only the Talos API is configured, hashes are computed from a snapshot of each member. In that case, no test key can
-  be written, and the journal records that this check was skipped.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
-from pathlib import Path
-from urllib.parse import urlsplit
 
-from etcd_dr import boltdb
-from etcd_dr.concurrency import DaemonThreadPool, run_all
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import Alarm, Member, MemberStatus, format_etcd_id, parse_etcd_id
-from etcd_dr.domain.database import DatabaseStatus, HashKv
-from etcd_dr.domain.members.urls import url_host_port
+from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL
-from etcd_dr.domain.talos.advice import talosctl, wipe_etcd_command
-from etcd_dr.domain.talos.methods import REPLACE_CONTAINER
-from etcd_dr.domain.talos.steps import TalosAwaitMembers
 from etcd_dr.domain.text import singular_or_plural
 from etcd_dr.errors import (
     AccessDenied,
     EtcdError,
     MemberTimeout,
     NodeError,
-    NodeFault,
     NoUsableMember,
     RecoveryError,
     RevisionUnavailable,
-    SnapshotDamaged,
     VerificationFailed,
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.recovery.data_directories import predicted_hash
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution, ResultT
-from etcd_dr.workflows.recovery.member_steps import RETRYABLE_MEMBERSHIP_REASONS, open_member
+from etcd_dr.workflows.recovery.member_client import (
+    OpenMember,
+    open_etcd_member,
+)
+from etcd_dr.workflows.recovery.member_poll import check_single_cluster, poll_members
 from etcd_dr.workflows.recovery.node_steps import etcd_exited_error, inspect_if_exited
+from etcd_dr.workflows.recovery.platform_steps import (
+    target_cluster_id,
+)
 from etcd_dr.workflows.recovery.promises import (
     ReportedHash,
     check_members_agree,
@@ -54,20 +50,13 @@ from etcd_dr.workflows.recovery.promises import (
     promised_snapshot_hash,
 )
 from etcd_dr.workflows.recovery.registration import register_cluster_id
-from etcd_dr.workflows.recovery.source_data import reverted_password_hint, save_snapshot
+from etcd_dr.workflows.recovery.source_data import reverted_password_hint
 from etcd_dr.workflows.snapshots.take import RECOVERY_REASON, SnapshotOutcome, TakeSnapshotRequest, take_snapshot
 from etcd_dr.workflows.store_writes import write_to_each_store
-from etcd_dr.workflows.talos.node_steps import inspect_talos_node
 
 _PROCESS_CHECK_INTERVAL_SECONDS = 5.0
-_PROMOTION_TIMEOUT_SECONDS = 660.0
-"""How long to wait for a learner to be promoted on Talos.
-
-Talos stops trying after 10 minutes. A successful promotion can take 135 seconds (siderolabs/talos#14097).
-"""
 _MAX_HASH_ATTEMPTS = 5
 _AGREEMENT_TIMEOUT_SECONDS = 60.0
-_WRITE_TEST_SKIPPED = "the write test was skipped because no etcd client certificates are configured"
 _VerifyStep = steps.VerifyClusterStep | steps.VerifyJoinedMembers
 _SNAPSHOT_RETRIES = 2
 _SNAPSHOT_RETRY_SECONDS = 2.0
@@ -101,7 +90,7 @@ def await_joined(step: steps.AwaitJoined, execution: RecoveryExecution) -> StepF
     return execution.retry(check, seconds=deadline)
 
 
-def await_members(step: steps.AwaitMembersStep, execution: RecoveryExecution) -> StepFacts:
+def await_members(step: steps.AwaitCluster, execution: RecoveryExecution) -> StepFacts:
     """Wait until the members serve requests, agree on a leader and are no longer learners.
 
     Raises VerificationFailed immediately if an unexpected cluster or member responds, and NodeFault if a member has
@@ -110,90 +99,29 @@ def await_members(step: steps.AwaitMembersStep, execution: RecoveryExecution) ->
     processes = _EtcdProcessMonitor(
         [planned.node for planned in execution.plan.steps if isinstance(planned, steps.StartEtcd)], execution
     )
-    promotions = _TalosLearnerPromoter(step, execution) if isinstance(step, TalosAwaitMembers) else None
-    denied_addresses: set[str] = set()
+    denials: dict[str, AccessDenied] = {}
 
     def check() -> StepFacts:
         processes.check()
-        denied_addresses.clear()
-        members, statuses = _query_members(step, execution, on_denied=denied_addresses.add)
-        for address in sorted(denied_addresses):  # Waiting does not fix a rejected login.
-            execution.ports.on_wait(str(statuses[address]))
-        awaited = [
-            member
-            for member in members or ()
-            if {format_etcd_id(member.id), member.name}.isdisjoint(step.may_be_absent)
-        ]
-        problems = [status for status in statuses.values() if isinstance(status, str)]
-        problems += [f"member {_format_member(member)} is still a learner" for member in awaited if member.is_learner]
-        serving = {address: status for address, status in statuses.items() if isinstance(status, MemberStatus)}
-        if promotions is not None and members is not None:
-            running = {status.member_id for status in serving.values()}
-            promotions.check([member for member in awaited if member.is_learner], running=running)
-        if problems or members is None:
-            raise ConditionNotMet("; ".join(dict.fromkeys(problems)) or "cannot read the member list yet")
-        if isinstance(step, steps.AwaitCluster):
-            _check_ids(step, serving)
-        check_single_cluster(serving)
-        _check_member_list(step, members, awaited, serving)
-        first = next(iter(serving.values()))
-        names = ", ".join(map(_format_member, members))
-        return {
-            "cluster_id": format_etcd_id(first.cluster_id) if first.cluster_id else None,
-            "leader_id": format_etcd_id(first.leader_id),
-            # The type differs by platform for compatibility with existing journals.
-            "members": names if step.uses_machine_api else len(serving),
-            "voters": sum(not member.is_learner for member in members),
-            "listed": names,
-            "version": first.version,
-        }
+        denials.clear()
+        # A denial is not final, because it depends on the users in the restored data.
+        poll = poll_members(step, execution, open_member=open_etcd_member, on_denied=denials.setdefault)
+        for address in sorted(denials):  # Waiting does not fix a rejected login.
+            execution.ports.on_wait(str(denials[address]))
+        poll.check_serving()
+        _check_ids(step, poll.serving)
+        poll.check_membership()
+        for member in poll.awaited:
+            if member.id not in poll.serving_ids:
+                raise ConditionNotMet(f"member {member.label} is in the member list but is not responding")
+        return poll.to_facts()
 
     try:
         return execution.retry(check, seconds=step.deadline_seconds)
     except MemberTimeout as error:
-        if denied_addresses:
+        if denials:
             error.next_step = hint(reverted_password_hint(execution), error.next_step)
         raise
-
-
-def _format_member(member: Member) -> str:
-    return f"{member.name or 'unnamed'} {format_etcd_id(member.id)}"
-
-
-def _query_members(
-    step: steps.AwaitMembersStep, execution: RecoveryExecution, *, on_denied: Callable[[str], None]
-) -> tuple[Sequence[Member] | None, Mapping[str, MemberStatus | str]]:
-    """Query the members, and return the member list and a status or error message for each address.
-
-    The member list is read from the first address, and is None if that request fails. Raises NodeFault if a member has
-    failed permanently.
-    """
-
-    def list_members() -> Sequence[Member] | None:
-        try:
-            with open_member(step.contact_points[0], step, execution) as member:
-                return member.members()
-        except EtcdError:
-            return None
-
-    def read_status(address: str) -> MemberStatus | str:
-        try:
-            with open_member(address, step, execution) as member:
-                return member.serving()
-        except ConditionNotMet as reason:
-            return str(reason)
-        except EtcdError as error:
-            # Only a denial by Talos is final. A denial by etcd depends on the users in the restored data.
-            if isinstance(error, AccessDenied) and step.uses_machine_api:
-                raise
-            if isinstance(error, AccessDenied):
-                on_denied(address)
-            return str(error)
-
-    with DaemonThreadPool() as pool:
-        members = pool.submit(list_members)
-        statuses = dict(zip(step.contact_points, pool.map(read_status, step.contact_points), strict=True))
-        return members.result(), statuses
 
 
 class _EtcdProcessMonitor:
@@ -235,72 +163,6 @@ class _EtcdProcessMonitor:
             return True
 
 
-class _TalosLearnerPromoter:
-    """Detects stuck learners on Talos, and promotes learners if etcd API access is configured.
-
-    Talos retries joining the cluster for 30 minutes and learner promotion for 10 minutes. It does not retry promotion
-    after a reboot (siderolabs/talos#13710), and the Talos API cannot promote a learner. A stuck learner prevents the
-    next node from joining.
-
-    Promotion through the etcd API takes about a second, whereas Talos 1.13 and earlier take one to two minutes.
-    """
-
-    def __init__(self, step: TalosAwaitMembers, execution: RecoveryExecution) -> None:
-        self._step = step
-        self._execution = execution
-        self._learner_since: dict[int, float] = {}
-        host = url_host_port(f"talos://{step.via}")[0]
-        endpoints = execution.ports.etcd.endpoints if execution.ports.etcd is not None else ()
-        self._endpoint = next((url for url in endpoints if url_host_port(url)[0] == host), None)
-
-    def check(self, learners: Sequence[Member], *, running: Container[int]) -> None:
-        now = self._execution.ports.context.clock.monotonic()
-        self._learner_since = {member.id: self._learner_since.get(member.id, now) for member in learners}
-        for member in learners:
-            if now - self._learner_since[member.id] >= _PROMOTION_TIMEOUT_SECONDS:
-                raise _stuck_learner_error(member, self._step, self._execution)
-            if self._endpoint is not None and member.id in running:
-                self._promote(member, self._endpoint)
-
-    def _promote(self, learner: Member, endpoint: str) -> None:
-        execution = self._execution
-        try:
-            with execution.admin(endpoint) as admin:
-                admin.promote(learner.id, deadline=execution.limits.call_deadline)
-        except EtcdError as error:
-            if error.context.get("reason") not in RETRYABLE_MEMBERSHIP_REASONS:
-                execution.warn("recovery.not_promoted", node=self._step.via, error=error)
-                self._endpoint = None
-
-
-def _stuck_learner_error(member: Member, step: TalosAwaitMembers, execution: RecoveryExecution) -> NodeFault:
-    member_id = format_etcd_id(member.id)
-    hosts = {urlsplit(url).hostname for url in member.peer_urls}
-    node = next((name for name in step.nodes if name in hosts), "")
-    return NodeFault(
-        f"member {member.label} ({member_id}) is still a learner, and Talos stopped trying to promote it after ten "
-        "minutes",
-        subject=execution.plan.cluster,
-        next_step=hint(
-            "Remove the member:",
-            ShellCommand(talosctl(step.via, "etcd", "remove-member", member_id)),
-            _wipe_hint(node or "NODE_ADDRESS", execution, reference_node=node or step.via),
-            "Finally, resume the recovery. The node joins the cluster again.",
-        ),
-        context={"member": member.name, "member_id": member_id, "reason": "learner-stuck"},
-    )
-
-
-def _wipe_hint(name: str, execution: RecoveryExecution, *, reference_node: str) -> str:
-    try:
-        talos = inspect_talos_node(execution, reference_node)
-    except EtcdError:
-        return hint("Then wipe the member's node:", ShellCommand(wipe_etcd_command(name)))
-    if talos.release.is_container:
-        return f"Then {REPLACE_CONTAINER}."
-    return hint("Then wipe the member's node:", ShellCommand(wipe_etcd_command(name, talos.wipe_labels)))
-
-
 def _check_ids(step: steps.AwaitCluster, statuses: Mapping[str, MemberStatus]) -> None:
     for endpoint, status in statuses.items():
         if step.cluster_id not in (None, format_etcd_id(status.cluster_id)):
@@ -330,42 +192,6 @@ def _wrong_endpoint_error(endpoint: str, message: str) -> VerificationFailed:
     )
 
 
-def check_single_cluster(statuses: Mapping[str, MemberStatus]) -> None:
-    """Raise `ConditionNotMet` unless the members are distinct voters of one cluster and agree on a leader."""
-    leaders = {status.leader_id for status in statuses.values()}
-    learners = [address for address, status in statuses.items() if status.is_learner]
-    if len({status.cluster_id for status in statuses.values()}) != 1:
-        raise ConditionNotMet("the endpoints belong to different clusters")
-    if len({status.member_id for status in statuses.values()}) != len(statuses):
-        raise ConditionNotMet("two endpoints point to the same member")
-    if 0 in leaders or len(leaders) != 1:
-        raise ConditionNotMet("the members have not agreed on a leader yet")
-    if learners:
-        raise ConditionNotMet(
-            f"{', '.join(learners)} {singular_or_plural(len(learners), 'is still a learner', 'are still learners')}"
-        )
-
-
-def _check_member_list(
-    step: steps.AwaitMembersStep,
-    members: Sequence[Member],
-    awaited: Sequence[Member],
-    serving: Mapping[str, MemberStatus],
-) -> None:
-    """Raise `ConditionNotMet` if a member is missing from the member list or is not responding.
-
-    On Talos, unresponsive members are ignored, because only the joining node might be queried.
-    """
-    responding_ids = {status.member_id for status in serving.values()}
-    listed_ids = {member.id for member in members}
-    for address, status in serving.items():
-        if status.member_id not in listed_ids:
-            raise ConditionNotMet(f"{address}: member {format_etcd_id(status.member_id)} is not in the member list")
-    unresponsive = [member for member in awaited if member.id not in responding_ids]
-    if unresponsive and not step.uses_machine_api:
-        raise ConditionNotMet(f"member {unresponsive[0].label} is in the member list but is not responding")
-
-
 def verify_cluster(step: _VerifyStep, execution: RecoveryExecution) -> StepFacts:
     """Verify the recovered cluster, and raise VerificationFailed if a check fails.
 
@@ -376,37 +202,31 @@ def verify_cluster(step: _VerifyStep, execution: RecoveryExecution) -> StepFacts
     4. A test key is written through each member, read through another member and deleted. This check runs last because
        it changes the hash.
 
-    If a leader election interrupts a check, that check is retried. The `not_compared` field of the result describes any
-    skipped checks.
+    If a leader election interrupts a check, that check is retried.
     """
-    membership = execution.retry(partial(_check_agreement, step, execution, set()), seconds=_AGREEMENT_TIMEOUT_SECONDS)
+    membership = await_agreement(step, execution, open_member=open_etcd_member)
     check_no_second_cluster(step.contact_points, execution)
-    etcd_execution = execution.using_etcd_api()
-    if etcd_execution is None:
-        return membership | _compare_snapshots(step, execution)
-    endpoints = _endpoints_on_nodes(step, etcd_execution) if step.uses_machine_api else step.contact_points
-    return membership | _compare_live(step, etcd_execution, endpoints) | {"not_compared": ""}
+    member_ids = execution.retry(partial(_identify_distinct_members, step.contact_points, execution))
+    return membership | compare_live(step, execution, member_ids)
 
 
-def _endpoints_on_nodes(step: _VerifyStep, execution: RecoveryExecution) -> Sequence[str]:
-    """Return the etcd endpoints on `step.contact_points`, or all endpoints if none match.
-
-    Other nodes are skipped because they may be down until a later recovery repairs them.
-    """
-    hosts = {url_host_port(f"//{node}")[0] for node in step.contact_points}
-    endpoints = execution.ports.connector.endpoints
-    return [endpoint for endpoint in endpoints if url_host_port(endpoint)[0] in hosts] or endpoints
+def await_agreement(step: _VerifyStep, execution: RecoveryExecution, *, open_member: OpenMember) -> StepFacts:
+    """Wait until all members report the same member list and leader, and return a summary of the membership."""
+    check = partial(_check_agreement, step, execution, open_member, set())
+    return execution.retry(check, seconds=_AGREEMENT_TIMEOUT_SECONDS)
 
 
-def _check_agreement(step: _VerifyStep, execution: RecoveryExecution, previous_mismatches: set[str]) -> StepFacts:
-    """Check that all members report the same member list and leader, and return a summary of the membership.
+def _check_agreement(
+    step: _VerifyStep, execution: RecoveryExecution, open_member: OpenMember, previous_mismatches: set[str]
+) -> StepFacts:
+    """Compare the members' lists and leaders once.
 
     If the lists differ, `ConditionNotMet` is raised, because a membership change may be in progress. If the same
     difference is seen a second time, VerificationFailed is raised, because the nodes have formed two separate clusters.
     """
 
     def query(address: str) -> tuple[Sequence[Member], MemberStatus]:
-        with open_member(address, step, execution) as member:
+        with open_member(address, execution) as member:
             return member.members(), member.status(deadline=execution.limits.call_deadline)
 
     responses = _query_concurrently(query, step.contact_points)
@@ -436,16 +256,17 @@ def _check_agreement(step: _VerifyStep, execution: RecoveryExecution, previous_m
     return {"members": len(lists), "voters": voters, "leader": leader}
 
 
-def _compare_live(step: _VerifyStep, execution: RecoveryExecution, endpoints: Sequence[str]) -> StepFacts:
+def compare_live(step: _VerifyStep, execution: RecoveryExecution, member_ids: Mapping[str, int]) -> StepFacts:
+    """Run checks 2 to 4 of `verify_cluster`. `member_ids` has the member at each etcd endpoint."""
+    endpoints = list(member_ids)
     predicted = predicted_hash(execution) if isinstance(step, steps.VerifyClusterStep) else None
-    member_ids = execution.retry(lambda: _identify_members(step, endpoints, execution))
     hashes = execution.retry(
         lambda: _read_hashes(member_ids, execution, revision=predicted.revision if predicted else None)
     )
     if execution.plan.expected is None:
         _compare_with_snapshot(member_ids, next(iter(hashes.values())), execution)
     reported = [ReportedHash(endpoint, hash_kv, member_ids[endpoint]) for endpoint, hash_kv in hashes.items()]
-    facts = _compare_hashes(reported, predicted, execution)
+    facts = compare_hashes(reported, predicted, execution)
 
     def read_revision_and_alarms() -> tuple[int, Sequence[Alarm]]:
         with execution.member(endpoints[0]) as member:
@@ -454,9 +275,9 @@ def _compare_live(step: _VerifyStep, execution: RecoveryExecution, endpoints: Se
 
     revision, alarms = execution.retry(read_revision_and_alarms)
     check_revision(revision, step, execution.plan)
-    _check_alarms(alarms, execution)
+    check_alarms(alarms, execution, disarm_command="etcdctl alarm disarm")
     written_at = execution.retry(lambda: _write_and_read(endpoints, execution))
-    return facts | {"current_revision": revision, "written_at_revision": written_at}
+    return facts | {"current_revision": revision, "written_at_revision": written_at, "not_compared": ""}
 
 
 def _compare_with_snapshot(member_ids: Mapping[str, int], current: HashKv, execution: RecoveryExecution) -> None:
@@ -472,19 +293,20 @@ def _compare_with_snapshot(member_ids: Mapping[str, int], current: HashKv, execu
     check_snapshot_hash(list(hashes.values()), execution.plan)
 
 
-def _identify_members(step: _VerifyStep, endpoints: Sequence[str], execution: RecoveryExecution) -> dict[str, int]:
-    """Return the member ID of each endpoint.
-
-    Raises `ConditionNotMet` if a load balancer routes two endpoints to one member.
-    """
+def identify_members(endpoints: Sequence[str], execution: RecoveryExecution) -> dict[str, int]:
+    """Return the member ID of each endpoint."""
 
     def read_member_id(endpoint: str) -> int:
         with execution.member(endpoint) as member:
             return member.status(deadline=execution.limits.call_deadline).member_id
 
-    member_ids = _query_concurrently(read_member_id, endpoints)
-    # A Talos node can have several configured endpoints. Its member was already identified through the node.
-    if not step.uses_machine_api and len(set(member_ids.values())) != len(member_ids):
+    return _query_concurrently(read_member_id, endpoints)
+
+
+def _identify_distinct_members(endpoints: Sequence[str], execution: RecoveryExecution) -> dict[str, int]:
+    """Raise `ConditionNotMet` if a load balancer routes two endpoints to one member."""
+    member_ids = identify_members(endpoints, execution)
+    if len(set(member_ids.values())) != len(member_ids):
         raise ConditionNotMet("two endpoints point to the same member")
     return member_ids
 
@@ -547,66 +369,7 @@ def _read_hash(endpoint: str, member_id: int, execution: RecoveryExecution, *, r
             return member.hash_kv(revision=0, deadline=deadline)
 
 
-def _compare_snapshots(step: _VerifyStep, execution: RecoveryExecution) -> StepFacts:
-    paths = {name: execution.workspace.path("verify", f"{name}.db") for name in step.contact_points}
-    try:
-        statuses = {name: _save_node_snapshot(name, path, execution) for name, path in paths.items()}
-        revision = min(status.current_revision for status in statuses.values())
-        check_revision(revision, step, execution.plan)
-        facts = {"current_revision": revision} | _compare_snapshot_hashes(paths, statuses, execution)
-    finally:
-        execution.workspace.discard(execution.workspace.directory / "verify")
-
-    def read_alarms() -> Sequence[Alarm]:
-        with open_member(step.contact_points[0], step, execution) as member:
-            return member.alarms()
-
-    _check_alarms(execution.retry(read_alarms), execution)
-    return facts
-
-
-def _save_node_snapshot(name: str, path: Path, execution: RecoveryExecution) -> DatabaseStatus:
-    with execution.talos(name) as node:
-        save_snapshot(execution, node, path, subject=name, size_bytes=8 << 30)
-    examination = boltdb.examine(path, live_keys=False)
-    if examination.status is None or not examination.is_intact:
-        raise SnapshotDamaged("the snapshot received from the node is damaged", subject=name)
-    return examination.status
-
-
-def _compare_snapshot_hashes(
-    paths: Mapping[str, Path], statuses: Mapping[str, DatabaseStatus], execution: RecoveryExecution
-) -> StepFacts:
-    predicted = predicted_hash(execution)
-    compact_revision = max(status.compact_revision for status in statuses.values())
-    revision = min(status.current_revision for status in statuses.values())
-    if predicted is not None and compact_revision <= predicted.compact_revision and predicted.revision <= revision:
-        revision = predicted.revision
-        compact_revision = predicted.compact_revision
-    try:
-        hashes = {
-            name: boltdb.hash_kv(path, revision=revision, compact_revision=compact_revision)
-            for name, path in paths.items()
-        }
-    except RevisionUnavailable as error:
-        return {
-            "hash": None,
-            "not_compared": f"the members' data could not be compared ({error.message}); {_WRITE_TEST_SKIPPED}",
-        }
-    facts = _compare_hashes([ReportedHash(name, hash_kv) for name, hash_kv in hashes.items()], predicted, execution)
-    if predicted is not None and not facts["is_as_predicted"]:
-        return facts | {
-            "not_compared": (
-                "the members have the same data as each other. They could not be compared with the restored "
-                f"data because of new writes or a compaction; {_WRITE_TEST_SKIPPED}"
-            )
-        }
-    return facts | {"not_compared": _WRITE_TEST_SKIPPED}
-
-
-def _compare_hashes(
-    hashes: Sequence[ReportedHash], predicted: HashKv | None, execution: RecoveryExecution
-) -> StepFacts:
+def compare_hashes(hashes: Sequence[ReportedHash], predicted: HashKv | None, execution: RecoveryExecution) -> StepFacts:
     check_members_agree(hashes, execution.plan)
     actual = hashes[0].hash_kv
     is_comparable = predicted is not None and actual.is_comparable_with(predicted)
@@ -628,7 +391,7 @@ def _compare_hashes(
     }
 
 
-def _check_alarms(alarms: Sequence[Alarm], execution: RecoveryExecution) -> None:
+def check_alarms(alarms: Sequence[Alarm], execution: RecoveryExecution, *, disarm_command: str) -> None:
     if alarms:
         details = ", ".join(f"{alarm.kind} on member {format_etcd_id(alarm.member_id)}" for alarm in alarms)
         raise VerificationFailed(
@@ -636,9 +399,7 @@ def _check_alarms(alarms: Sequence[Alarm], execution: RecoveryExecution) -> None
             subject=execution.plan.cluster,
             next_step=hint(
                 "Fix the cause of each alarm, then disarm the alarms:",
-                ShellCommand(
-                    "talosctl etcd alarm disarm" if execution.ports.talos is not None else "etcdctl alarm disarm"
-                ),
+                ShellCommand(disarm_command),
                 "Then resume the recovery:",
                 ShellCommand(f"etcd-dr recover resume {execution.recovery_id}"),
             ),
@@ -712,7 +473,7 @@ def take_fresh_snapshot(step: steps.TakeSnapshot, execution: RecoveryExecution) 
     if step.cluster_id:  # The plan is about to replace this cluster.
         labels[SAFETY_LABEL] = "true"
     request = TakeSnapshotRequest(
-        cluster_id=parse_etcd_id(step.cluster_id) if step.cluster_id else execution.cluster_id,
+        cluster_id=parse_etcd_id(step.cluster_id) if step.cluster_id else target_cluster_id(execution),
         reason=RECOVERY_REASON,
         taken_by=execution.recorder.by,
         labels=labels,

@@ -21,10 +21,9 @@ from etcd_dr.domain.recovery.steps import (
     CheckNewWrites,
     FetchSnapshot,
     FetchSurvivor,
-    Preflight,
+    PreflightStep,
     ProtectWorkloads,
 )
-from etcd_dr.domain.talos.steps import TalosPreflight
 from etcd_dr.domain.write_ahead_log import WAL_HEAD_BYTES, WalUnreadable, is_first_wal, read_wal_identity
 from etcd_dr.errors import (
     EtcdDrError,
@@ -57,7 +56,7 @@ def check_restore_tool(execution: RecoveryExecution) -> StepFacts:
 
 def _server_version(execution: RecoveryExecution) -> EtcdVersion | None:
     for step in execution.plan.steps:
-        if isinstance(step, Preflight | TalosPreflight) and step.etcdutl_minor:
+        if isinstance(step, PreflightStep) and step.etcdutl_minor:
             return EtcdVersion.parse(f"{step.etcdutl_minor}.0")
     return None
 

@@ -12,18 +12,15 @@ import hashlib
 import threading
 from collections.abc import Callable, Container, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from types import UnionType
-from typing import TypeVar
+from typing import ClassVar, TypeVar
 
-from etcd_dr.domain.cluster import parse_etcd_id
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.nodes.platforms import get_platform
-from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import JournalEntry, StepFacts
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.steps import AwaitCluster, ManualStep, PlanStep
+from etcd_dr.domain.recovery.steps import ManualStep, PlanStep
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.errors import (
     AccessDenied,
@@ -41,13 +38,9 @@ from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.control_plane import ControlPlane, FencingNode, KubeletNode, Node
 from etcd_dr.ports.etcd import AdminConnector, EtcdAdmin, EtcdConnector, EtcdMember
 from etcd_dr.ports.files import JournalStore, PartialFile, Workspace, Workspaces, atomic_file
-from etcd_dr.ports.kubeadm import KubeadmNode
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
-from etcd_dr.ports.pods import Volumes
-from etcd_dr.ports.talos import TalosAdmin, TalosFleet
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.journal.store import JournalRecorder
-from etcd_dr.workflows.reconnect import repeat_if_dropped
 from etcd_dr.workflows.recovery.toolset import RecoveryToolset
 from etcd_dr.workflows.store_writes import with_more_stores
 
@@ -75,7 +68,7 @@ class RecoveryLimits:
     node_deadline: float = 120.0
     """The timeout for a short node operation, such as fencing, stopping or starting etcd, or renaming a file."""
     reboot_deadline: float = 1200.0
-    """How long to wait for a Talos node to respond after a reset or reboot."""
+    """How long to wait for a node to respond after a reset or reboot."""
     stall_deadline: float = 60.0
     """How long a transfer to or from a node may make no progress."""
     poll_interval_seconds: float = 0.25
@@ -92,25 +85,30 @@ class RecoveryLimits:
         return 600.0 * (1 + count_bytes / _GIB)
 
 
-TALOS_LIMITS = RecoveryLimits(call_deadline=10.0, poll_interval_seconds=1.0)
-"""The minimum timeouts on Talos, based on measurements of a healthy node plus a margin."""
+class PlatformAccess:
+    """The part of `RecoveryPorts` that depends on the configured platform.
 
-
-def talos_recovery_limits(*, request_seconds: float, reboot_seconds: float, snapshot: SnapshotLimits) -> RecoveryLimits:
-    """Return the recovery timeouts for Talos, using `TALOS_LIMITS` as the minimum for request timeouts.
-
-    These timeouts do not apply to operations for which Talos has its own timeout, such as joining the cluster or
-    promoting a member.
+    By default, steps reach the members through the etcd API, and the nodes through `control_plane`. A subclass holds
+    the additional connections that its platform's steps need. A plan can be resumed with any configuration, so those
+    steps must raise UsageError if they receive another class.
     """
-    minimum = TALOS_LIMITS
-    return replace(
-        minimum,
-        call_deadline=max(minimum.call_deadline, request_seconds),
-        change_deadline=max(minimum.change_deadline, 3 * request_seconds),
-        reboot_deadline=reboot_seconds,
-        stall_deadline=max(minimum.stall_deadline, snapshot.stall_deadline),
-        snapshot=snapshot,
-    )
+
+    timeout_hint: ClassVar[str] = hint("Check the members:", ShellCommand("etcd-dr status health"))
+
+    def connector(self, ports: RecoveryPorts) -> EtcdConnector:
+        return ports.etcd if ports.etcd is not None else ports.tools.connector
+
+    def supports(self, protocol: type, control_plane: ControlPlane) -> bool:
+        """Return whether a step can use this optional protocol."""
+        return all(isinstance(node, protocol) for node in control_plane.nodes)
+
+    def is_transient(self, error: EtcdError) -> bool:
+        return isinstance(error, MemberTimeout | MemberUnreachable)
+
+    def read_database(self, node: str, write: Callable[[bytes], object], execution: RecoveryExecution) -> None:
+        """Stream a member's database file from its node without stopping etcd, and report the progress."""
+        tracked = execution.context.track_writes(write)
+        execution.node(node).read_database(tracked, deadline=execution.limits.copy_deadline())
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,12 +116,9 @@ class RecoveryPorts:
     """The external systems that a running recovery uses.
 
     Attributes:
-        etcd: The etcd API, which is optional on Talos.
-        control_plane: Controls the nodes, unless `talos` does.
-        read_config_files: Returns the user's Talos machine configurations by their paths.
-        confirmed_fingerprints: The certificates that the user has confirmed in place of those in the plan, by node.
+        etcd: The etcd API. It is optional if `access` has another connection to the members.
+        control_plane: Controls the nodes, unless `access` does.
         kubernetes: Connects to a node's kube-apiserver. If it is None, Kubernetes is not queried.
-        volumes: Opens the StatefulSet's volumes. It is None unless the members run in pods.
         confirm_manual_step: Shows a manual step and returns whether the user has completed it. It is None if the
             recovery is not interactive.
         on_wait: Receives the reason for a wait that is unusually long, or that the user must know about at once.
@@ -141,11 +136,8 @@ class RecoveryPorts:
     journal: JournalStore
     workspaces: Workspaces
     control_plane: ControlPlane | None = None
-    talos: TalosFleet | None = None
-    read_config_files: Callable[[], Mapping[str, bytes]] = dict
-    confirmed_fingerprints: Mapping[str, str] = field(default_factory=dict)
+    access: PlatformAccess = field(default_factory=PlatformAccess)
     kubernetes: Callable[[ApiAccess], ApiServer] | None = None
-    volumes: Callable[[], Volumes] | None = None
     confirm_manual_step: Callable[[ManualStep], bool] | None = None
     on_wait: Callable[[str], None] = lambda _: None
     has_store: bool = True
@@ -161,16 +153,7 @@ class RecoveryPorts:
 
     @property
     def connector(self) -> EtcdConnector:
-        return self.tools.connector if self.talos is not None or self.etcd is None else self.etcd
-
-    def require_talos(self) -> TalosFleet:
-        if self.talos is None:
-            raise UsageError(
-                "the plan is for Talos, but the configuration does not specify how to connect to Talos",
-                next_step="Resume with the configuration that was used to create the plan, or specify --talosconfig "
-                "FILE --talos-nodes IP,IP,IP.",
-            )
-        return self.talos
+        return self.access.connector(self)
 
     @property
     def shared_archive(self) -> Archive | None:
@@ -274,10 +257,13 @@ class RecoveryExecution:
     def limits(self) -> RecoveryLimits:
         return self.ports.limits
 
-    def has_started(self, step_type: type[PlanStep] | UnionType) -> bool:
-        """Return whether a step of this type was ever started, even if it has been undone since."""
+    def started_steps(self) -> list[PlanStep]:
+        """Return the steps that were ever started, even if they have been undone since."""
         started_ids = {entry.step for entry in self.recorder.entries}
-        return any(isinstance(step, step_type) and step.id in started_ids for step in self.plan.steps)
+        return [step for step in self.plan.steps if step.id in started_ids]
+
+    def has_started(self, step_type: type[PlanStep] | UnionType) -> bool:
+        return any(isinstance(step, step_type) for step in self.started_steps())
 
     def facts_of(self, *step_types: type[PlanStep], node: str = "", member: str = "") -> StepFacts | None:
         """Return the results of the last completed step that has one of the given types, or None.
@@ -318,46 +304,8 @@ class RecoveryExecution:
             raise missing_requirement_error(KubeletNode)
         return node
 
-    def kubeadm_node(self, name: str) -> KubeadmNode:
-        node = self.node(name)
-        if not isinstance(node, KubeadmNode):
-            raise missing_requirement_error(KubeadmNode)
-        return node
-
     def read_database(self, node: str, write: Callable[[bytes], object]) -> None:
-        """Stream a member's database file from its node without stopping etcd, and report the progress."""
-        if self.ports.talos is None:
-            self.node(node).read_database(self.context.track_writes(write), deadline=self.limits.copy_deadline())
-            return
-        from etcd_dr.domain.talos.node_state import DATABASE_FILE
-        from etcd_dr.workflows.recovery.source_data import read_talos_file
-
-        with self.talos(node) as talos:
-            read_talos_file(self, talos, DATABASE_FILE, write)
-
-    @contextmanager
-    def talos(self, name: str) -> Iterator[TalosAdmin]:
-        with closing(self.ports.require_talos().open(name)) as node:
-            yield node
-
-    def talos_transfer(self, name: str, transfer: Callable[[TalosAdmin], ResultT]) -> ResultT:
-        """Run a transfer. If its connection drops or stalls, wait until the node responds, and start it again."""
-
-        def attempt() -> ResultT:
-            with self.talos(name) as node:
-                return transfer(node)
-
-        def contact() -> None:
-            with self.talos(name) as node:
-                node.version(deadline=self.limits.call_deadline)
-
-        def wait_for_node(error: EtcdError) -> None:
-            self.warn("recovery.transfer_broken", node=name, error=error)
-            self.ports.on_wait(f"retrying an interrupted transfer: {error}")
-            self.ports.pause(self.limits.poll_interval_seconds)
-            self.retry(contact, seconds=self.limits.reboot_deadline)
-
-        return repeat_if_dropped(attempt, before_retry=wait_for_node, repeats_stalled=True)
+        self.ports.access.read_database(node, write, self)
 
     @contextmanager
     def member(self, endpoint: str) -> Iterator[EtcdMember]:
@@ -376,26 +324,6 @@ class RecoveryExecution:
         with closing(self.ports.etcd.connect_admin(endpoint)) as connection:
             yield connection
 
-    def using_etcd_api(self) -> RecoveryExecution | None:
-        """Return a `RecoveryExecution` that uses the etcd API, or None if only the Talos API is configured."""
-        if self.ports.talos is None:
-            return self
-        if self.ports.etcd is None:
-            return None
-        return replace(self, ports=replace(self.ports, talos=None))
-
-    @property
-    def cluster_id(self) -> int | None:
-        """The ID of the new cluster, or the ID of the existing cluster if the recovery does not replace it."""
-        if get_platform(self.plan.platform).has_machine_api:
-            return None  # Talos does not report etcd's cluster ID
-        if (
-            self.plan.method is RecoveryMethod.RESERVE
-        ):  # The assessed cluster may have been bootstrapped again with a different ID.
-            return parse_etcd_id(str((self.facts_of(AwaitCluster) or {}).get("cluster_id") or ""))
-        expected = self.plan.expected
-        return parse_etcd_id(expected.cluster_id if expected is not None else self.plan.facts.cluster_id)
-
     # Retries, files and events
 
     def retry(
@@ -403,9 +331,8 @@ class RecoveryExecution:
     ) -> ResultT:
         """Call `action` until it succeeds, for up to `seconds` after the first failure.
 
-        The action is retried if it raises `ConditionNotMet`, if a member does not respond, or if etcd rejects the
-        request for one of the `retryable_reasons`. On Talos, every rejected request is retried, because the Talos API
-        does not report the reason.
+        The action is retried if it raises `ConditionNotMet`, if the platform considers the error transient, or if etcd
+        rejects the request for one of the `retryable_reasons`.
 
         If the time limit is reached, MemberTimeout is raised and describes the last failure. AccessDenied, TlsRefused
         and errors other than EtcdError propagate immediately, unless a clock difference causes them: Talos issues a
@@ -430,21 +357,16 @@ class RecoveryExecution:
             except ConditionNotMet as missing:
                 problem = str(missing)
             except EtcdError as error:
-                is_transient = isinstance(error, MemberTimeout | MemberUnreachable) or self.ports.talos is not None
+                is_transient = self.ports.access.is_transient(error)
                 if not is_transient and error.context.get("reason") not in retryable_reasons:
                     raise
                 problem = f"{error.subject}: {error.message}" if error.subject else error.message
             deadline = min(deadline, clock.monotonic() + seconds)
             if clock.monotonic() >= deadline:
-                next_step = next_step or (
-                    hint("Check the members:", ShellCommand("etcd-dr status health"))
-                    if self.ports.talos is None
-                    else hint("Check the nodes:", ShellCommand("etcd-dr doctor"))
-                )
                 raise MemberTimeout(
                     f"{problem} (waited {seconds:.0f} s)",
                     subject=self.plan.cluster,
-                    next_step=next_step,
+                    next_step=next_step or self.ports.access.timeout_hint,
                     context={"reason": "deadline"},
                 )
             if clock.monotonic() >= report_at:

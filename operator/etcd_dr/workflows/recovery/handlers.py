@@ -1,74 +1,19 @@
 """Maps each type of recovery step to the functions that execute and undo it, and to the protocol that they need.
 
-mypy checks that the functions accept their step type, and a test checks that every step type has a handler.
+This module lists the shared steps, and each platform adds its own (see `platform_steps.py`). mypy checks that the
+functions accept their step type, and a test checks that every step type has a handler.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass
-from typing import Any, TypeVar
+from collections.abc import Iterable, Mapping
+from functools import cache
 
-from etcd_dr.domain.kubeadm.steps import (
-    AwaitApiServer,
-    AwaitNodes,
-    CheckMachines,
-    DeleteNodes,
-    InitControlPlane,
-    JoinControlPlane,
-    MarkNode,
-    MoveDuplicateManifests,
-    PrepareMachine,
-    RecordNodes,
-    RelaxWebhooks,
-    RenewCertificates,
-    RestartKubelet,
-    RestoreWebhooks,
-    StageManifests,
-    StartFirstApiServer,
-    StartKubelet,
-    StartStoppedKubelet,
-    SwitchManifests,
-    UpdateEndpoint,
-    VerifyKubernetes,
-    VerifyVersions,
-)
-from etcd_dr.domain.pods.steps import AbandonVolumes, BindVolume, CheckVolumes, ReserveVolume
+from etcd_dr.domain.platforms import PLATFORM_PACKAGES
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.steps import RemoveAddresses
-from etcd_dr.domain.recovery.stored_steps import Step
-from etcd_dr.domain.talos.steps import (
-    TalosApplyConfig,
-    TalosAwaitMembers,
-    TalosAwaitReady,
-    TalosBootstrap,
-    TalosCheckConfig,
-    TalosCompactHistory,
-    TalosCompareConfigs,
-    TalosCopyData,
-    TalosDefragmentMember,
-    TalosDisarmAlarms,
-    TalosPreflight,
-    TalosReboot,
-    TalosRemoveMember,
-    TalosVerifyCluster,
-    TalosWipe,
-)
 from etcd_dr.errors import UsageError
-from etcd_dr.ports.control_plane import FencingNode, KubeletNode
-from etcd_dr.ports.kubeadm import KubeadmNode
-from etcd_dr.ports.pods import Volumes
-from etcd_dr.workflows.kubeadm import blank_machine_check as machine_check
-from etcd_dr.workflows.kubeadm import (
-    endpoint_step,
-    kubernetes_steps,
-    machine_steps,
-    node_fix_steps,
-    version_steps,
-    webhook_steps,
-)
-from etcd_dr.workflows.pods import volume_steps
+from etcd_dr.ports.control_plane import FencingNode
 from etcd_dr.workflows.recovery import (
     cluster_steps,
     data_directories,
@@ -77,156 +22,72 @@ from etcd_dr.workflows.recovery import (
     new_writes,
     node_steps,
     preflight,
+    restored_keys,
     source_data,
     staging_steps,
     workload_step,
 )
 from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPorts
-from etcd_dr.workflows.talos import config_check as talos_config_check
-from etcd_dr.workflows.talos import data_backup as talos_backup
-from etcd_dr.workflows.talos import joining as talos_joining
-from etcd_dr.workflows.talos import machine_steps as talos_machines
-from etcd_dr.workflows.talos import node_steps as talos_steps
-
-_StepT = TypeVar("_StepT", bound=steps.PlanStep)
-_Action = Callable[[_StepT, RecoveryExecution], StepFacts]
-
-
-@dataclass(frozen=True, slots=True)
-class StepHandler:
-    """The functions that execute and undo one type of recovery step.
-
-    Attributes:
-        undo: None if there is nothing to undo.
-        requires: The optional protocol that the functions use, if any: either a node protocol or `Volumes`.
-    """
-
-    step_type: type[steps.PlanStep]
-    execute: _Action[Any]
-    undo: _Action[Any] | None
-    requires: type | None
-
-
-def _handler(
-    step_type: type[_StepT],
-    execute: _Action[_StepT],
-    *,
-    undo: _Action[_StepT] | None = None,
-    requires: type | None = None,
-) -> StepHandler:
-    """Return a handler. Unlike the constructor, this signature lets mypy compare the functions with `step_type`."""
-    return StepHandler(step_type, execute, undo, requires)
-
+from etcd_dr.workflows.recovery.platform_steps import (
+    STALE_CLIENTS_WARNING,
+    AbortWarnings,
+    StepHandler,
+    handler,
+    platform_steps,
+)
 
 _HANDLERS = (
     # Preparing the data
-    _handler(steps.Preflight, preflight.preflight),
-    _handler(steps.FetchSnapshot, source_data.fetch_from_store),
-    _handler(steps.FetchSurvivor, source_data.fetch_survivor),
-    _handler(steps.ProtectWorkloads, workload_step.protect_workloads),
-    _handler(steps.BuildData, data_directories.build_data),
-    _handler(steps.UploadSource, staging_steps.upload_source, undo=staging_steps.discard_staged),
-    _handler(steps.CheckNewWrites, new_writes.check_new_writes),
-    _handler(steps.StageData, staging_steps.stage_data, undo=staging_steps.discard_staged),
-    # Fixing the nodes
-    _handler(RenewCertificates, node_fix_steps.renew_certificates, requires=KubeletNode),
-    _handler(
-        MoveDuplicateManifests,
-        node_fix_steps.move_duplicates,
-        undo=node_fix_steps.restore_duplicates,
-        requires=KubeletNode,
-    ),
-    _handler(StartStoppedKubelet, node_fix_steps.start_kubelet, undo=node_fix_steps.stop_kubelet, requires=KubeletNode),
+    handler(steps.Preflight, preflight.preflight),
+    handler(steps.FetchSnapshot, source_data.fetch_from_store),
+    handler(steps.FetchSurvivor, source_data.fetch_survivor),
+    handler(steps.ProtectWorkloads, workload_step.protect_workloads),
+    handler(steps.BuildData, data_directories.build_data),
+    handler(steps.UploadSource, staging_steps.upload_source, undo=staging_steps.discard_staged),
+    handler(steps.CheckNewWrites, new_writes.check_new_writes),
+    handler(steps.StageData, staging_steps.stage_data, undo=staging_steps.discard_staged),
     # Stopping and starting etcd, and replacing its files
-    _handler(
-        steps.FenceWriters, node_steps.fence_writers, undo=node_fix_steps.start_writers_as_before, requires=FencingNode
-    ),
-    _handler(steps.LiftFence, node_steps.lift_fence, undo=node_steps.fence_writers, requires=FencingNode),
-    _handler(steps.StopEtcd, node_steps.stop_etcd, undo=node_steps.undo_stop_etcd),
-    _handler(steps.StartEtcd, node_steps.start_etcd, undo=node_steps.undo_start_etcd),
-    _handler(steps.CopyData, node_steps.copy_data),
-    _handler(steps.SetDataAside, node_steps.set_data_aside, undo=node_steps.revert_data),
-    _handler(steps.PlaceData, node_steps.install_data, undo=node_steps.revert_data),
-    _handler(steps.RestoreCompanions, node_steps.restore_companions),
-    _handler(steps.ReplaceFiles, node_steps.replace_files, undo=node_steps.revert_files),
-    # Returning the control plane to the version of the restore point
-    _handler(StageManifests, version_steps.stage_manifests, requires=KubeletNode),
-    _handler(
-        SwitchManifests, version_steps.switch_manifests, undo=version_steps.revert_manifests, requires=FencingNode
-    ),
-    _handler(VerifyVersions, version_steps.verify_versions, requires=KubeletNode),
+    handler(steps.FenceWriters, node_steps.fence_writers, undo=node_steps.lift_fence, requires=FencingNode),
+    handler(steps.LiftFence, node_steps.lift_fence, undo=node_steps.fence_writers, requires=FencingNode),
+    handler(steps.StopEtcd, node_steps.stop_etcd, undo=node_steps.undo_stop_etcd),
+    handler(steps.StartEtcd, node_steps.start_etcd, undo=node_steps.undo_start_etcd),
+    handler(steps.CopyData, node_steps.copy_data),
+    handler(steps.SetDataAside, node_steps.set_data_aside, undo=node_steps.revert_data),
+    handler(steps.PlaceData, node_steps.install_data, undo=node_steps.revert_data),
+    handler(steps.RestoreCompanions, node_steps.restore_companions),
+    handler(steps.ReplaceFiles, node_steps.replace_files, undo=node_steps.revert_files),
     # The members of a running cluster
-    _handler(steps.AwaitJoined, cluster_steps.await_joined),
-    _handler(steps.AwaitCluster, cluster_steps.await_members),
-    _handler(steps.VerifyCluster, cluster_steps.verify_cluster),
-    _handler(steps.VerifyJoinedMembers, cluster_steps.verify_cluster),
-    _handler(steps.RemoveMember, member_steps.remove_member),
-    _handler(steps.UpdatePeerUrls, member_steps.update_peer_urls),
-    _handler(steps.AddLearner, member_steps.add_learner, undo=member_steps.remove_learner),
-    _handler(steps.PromoteLearner, member_steps.promote_learner, undo=member_steps.remove_promoted),
-    _handler(steps.CompactHistory, member_steps.compact_history),
-    _handler(steps.DefragmentMember, member_steps.defragment_member),
-    _handler(steps.DisarmAlarms, member_steps.disarm_alarms),
+    handler(steps.AwaitJoined, cluster_steps.await_joined),
+    handler(steps.AwaitCluster, cluster_steps.await_members),
+    handler(steps.VerifyCluster, cluster_steps.verify_cluster),
+    handler(steps.VerifyJoinedMembers, cluster_steps.verify_cluster),
+    handler(steps.RemoveMember, member_steps.remove_member),
+    handler(steps.UpdatePeerUrls, member_steps.update_peer_urls),
+    handler(steps.AddLearner, member_steps.add_learner, undo=member_steps.remove_learner),
+    handler(steps.PromoteLearner, member_steps.promote_learner, undo=member_steps.remove_promoted),
+    handler(steps.CompactHistory, member_steps.compact_history),
+    handler(steps.DefragmentMember, member_steps.defragment_member),
+    handler(steps.DisarmAlarms, member_steps.disarm_alarms),
+    handler(RemoveAddresses, restored_keys.remove_addresses),
     # The store
-    _handler(steps.AcceptClusterId, cluster_steps.accept_cluster_id, undo=cluster_steps.keep_both_ids),
-    _handler(steps.TakeSnapshot, cluster_steps.take_fresh_snapshot),
-    # The volumes of a StatefulSet
-    _handler(ReserveVolume, volume_steps.reserve_volume, requires=Volumes),
-    _handler(BindVolume, volume_steps.bind_volume, undo=volume_steps.unbind_volume, requires=Volumes),
-    _handler(CheckVolumes, volume_steps.check_volumes),
-    _handler(AbandonVolumes, volume_steps.abandon_volumes, undo=volume_steps.undo_abandon_volumes, requires=Volumes),
-    # Talos
-    _handler(TalosPreflight, talos_steps.preflight),
-    _handler(TalosCompareConfigs, talos_config_check.compare_configs),
-    _handler(TalosCopyData, talos_backup.copy_data),
-    _handler(TalosCheckConfig, talos_machines.check_config),
-    _handler(TalosApplyConfig, talos_machines.apply_config),
-    _handler(TalosWipe, talos_steps.wipe),
-    _handler(TalosAwaitReady, talos_steps.await_ready),
-    _handler(TalosBootstrap, talos_steps.bootstrap),
-    _handler(TalosAwaitMembers, talos_joining.await_members),
-    _handler(TalosVerifyCluster, cluster_steps.verify_cluster),
-    _handler(TalosRemoveMember, member_steps.remove_member),
-    _handler(TalosReboot, talos_steps.reboot),
-    _handler(TalosCompactHistory, member_steps.compact_history),
-    _handler(TalosDefragmentMember, member_steps.defragment_member),
-    _handler(TalosDisarmAlarms, member_steps.disarm_alarms),
-    # Starting and verifying Kubernetes
-    _handler(RemoveAddresses, kubernetes_steps.remove_addresses),
-    _handler(RestartKubelet, kubernetes_steps.restart_kubelet, requires=KubeletNode),
-    _handler(
-        StartFirstApiServer,
-        kubernetes_steps.start_first_node,
-        undo=node_steps.fence_writers,
-        requires=KubeletNode,
-    ),
-    _handler(AwaitApiServer, kubernetes_steps.await_api_server, requires=KubeletNode),
-    _handler(VerifyKubernetes, kubernetes_steps.verify_kubernetes, requires=KubeletNode),
-    _handler(AwaitNodes, kubernetes_steps.await_nodes, requires=KubeletNode),
-    # Setting up blank machines with kubeadm
-    _handler(CheckMachines, machine_check.check_machines, requires=KubeadmNode),
-    _handler(PrepareMachine, machine_steps.prepare_machine, undo=machine_steps.make_blank, requires=KubeadmNode),
-    _handler(StartKubelet, machine_steps.start_kubelet, requires=KubeadmNode),
-    _handler(InitControlPlane, machine_steps.init_control_plane, requires=KubeadmNode),
-    _handler(JoinControlPlane, machine_steps.join_control_plane, undo=machine_steps.undo_join, requires=KubeadmNode),
-    _handler(
-        UpdateEndpoint,
-        endpoint_step.update_endpoint,
-        undo=endpoint_step.undo_update_endpoint,
-        requires=KubeadmNode,
-    ),
-    _handler(RecordNodes, machine_steps.record_nodes, requires=KubeadmNode),
-    _handler(MarkNode, machine_steps.mark_node, requires=KubeadmNode),
-    _handler(DeleteNodes, machine_steps.delete_nodes, undo=machine_steps.recreate_nodes, requires=KubeadmNode),
-    _handler(RelaxWebhooks, webhook_steps.relax_webhooks, undo=webhook_steps.undo_relax_webhooks, requires=KubeadmNode),
-    _handler(RestoreWebhooks, webhook_steps.restore_webhooks, requires=KubeadmNode),
+    handler(steps.AcceptClusterId, cluster_steps.accept_cluster_id, undo=cluster_steps.keep_both_ids),
+    handler(steps.TakeSnapshot, cluster_steps.take_fresh_snapshot),
     # Manual steps
-    _handler(steps.ManualStep, manual_step.await_manual_step),
+    handler(steps.ManualStep, manual_step.await_manual_step),
 )
-STEP_HANDLERS = {handler.step_type: handler for handler in _HANDLERS}
 
 
-def check_platform_supports(planned_steps: Iterable[Step], ports: RecoveryPorts) -> None:
+@cache
+def step_handlers(platform: str) -> Mapping[type[steps.PlanStep], StepHandler]:
+    """Return the handlers for a plan of this platform. The result covers every step type that a plan can store."""
+    handlers = list(_HANDLERS)
+    for name in PLATFORM_PACKAGES:
+        handlers += platform_steps(name).handlers
+    handlers += platform_steps(platform).overrides
+    return {entry.step_type: entry for entry in handlers}
+
+
+def check_platform_supports(planned_steps: Iterable[steps.PlanStep], ports: RecoveryPorts) -> None:
     """Raise UsageError if a step requires a protocol that the configured platform does not implement.
 
     The planner uses only the protocols of the assessed platform, but a plan can be run with another configuration.
@@ -235,16 +96,26 @@ def check_platform_supports(planned_steps: Iterable[Step], ports: RecoveryPorts)
     if control_plane is None:  # No step can stop etcd, and the first step that needs a node reports the error.
         return
     for step in planned_steps:
-        protocol = STEP_HANDLERS[type(step)].requires
-        if protocol is None:
-            continue
-        if protocol is Volumes:
-            is_supported = ports.volumes is not None
-        else:
-            is_supported = all(isinstance(node, protocol) for node in control_plane.nodes)
-        if not is_supported:
+        protocol = step_handlers(control_plane.platform)[type(step)].requires
+        if protocol is not None and not ports.access.supports(protocol, control_plane):
             raise UsageError(
                 f"the configured platform ({control_plane.platform}) does not support this step: {step.title}",
                 subject=f"step {step.id}",
                 next_step="Run the command again with the configuration that was used to create the plan.",
             )
+
+
+def describe_lasting_changes(execution: RecoveryExecution) -> list[str]:
+    """Return a warning for each change that an abort has not undone."""
+    warnings: AbortWarnings = {
+        steps.AcceptClusterId: "The old and new cluster IDs both remain registered in the store. No action is needed.",
+        steps.TakeSnapshot: (
+            "If a snapshot of the new cluster was saved, it remains in the store, and etcd-dr may report its data as "
+            "missing. Restoring that snapshot would repeat the aborted recovery."
+        ),
+        steps.RestoreCompanions: "Control-plane files that the recovery restored remain on the nodes.",
+        **platform_steps(execution.plan.platform).abort_warnings,
+        steps.LiftFence: STALE_CLIENTS_WARNING,
+        steps.RemoveMemberStep: "Removed members do not rejoin the cluster automatically.",
+    }
+    return list(dict.fromkeys(text for step_type, text in warnings.items() if execution.has_started(step_type)))

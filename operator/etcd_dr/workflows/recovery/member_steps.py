@@ -1,21 +1,16 @@
 """Recovery steps that change the membership of a running cluster, free database space and disarm alarms.
 
-- `RecoveryMemberClient` uses the etcd API if a step specifies endpoints, and the Talos API if it specifies nodes.
-- The Talos API cannot compact the database, compute hashes or write keys. These operations require etcd client
-  certificates.
+- The steps use the etcd API. A platform with another API for its members passes its own `open_member`.
 - The steps are idempotent, because they look up members by ID or peer URLs.
 - If the database is still full, the next write triggers the NOSPACE alarm again. To detect this, a test key is written
-  after the alarm is disarmed. Without the etcd API, the database sizes are checked before disarming instead.
+  after the alarm is disarmed.
 """
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
-from dataclasses import dataclass
-from functools import partial
-from typing import ClassVar
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from etcd_dr.domain.cluster import (
     DEFAULT_QUOTA_BYTES,
@@ -26,20 +21,19 @@ from etcd_dr.domain.cluster import (
     format_etcd_id,
     parse_etcd_id,
 )
-from etcd_dr.domain.kubeadm.steps import JoinControlPlane
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts
-from etcd_dr.domain.talos.node_state import ETCD_SPEC, etcd_quota_bytes
-from etcd_dr.domain.text import singular_or_plural
-from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, NodeFault, RecoveryError, VerificationFailed
+from etcd_dr.errors import EtcdError, RecoveryError, VerificationFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Pause
-from etcd_dr.ports.etcd import EtcdMember
-from etcd_dr.ports.talos import TalosAdmin
-from etcd_dr.workflows.pinning import pin_by_name
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution, RecoveryLimits
+from etcd_dr.workflows.recovery.member_client import (
+    OpenMember,
+    RecoveryMemberClient,
+    open_etcd_member,
+    open_member_with_quorum,
+)
 from etcd_dr.workflows.recovery.node_steps import etcd_exited_error, inspect_if_exited
-from etcd_dr.workflows.talos.node_steps import describe_etcd_service, has_failed, inspect_talos_node, is_serving
 
 RETRYABLE_MEMBERSHIP_REASONS = ("unhealthy", "not-ready", "id-removed", "exists", "not-found", "not-learner")
 """The etcd error reasons that cause a membership change to be retried with a fresh member list.
@@ -54,170 +48,14 @@ _MAX_COMPACTION_POLLS = 2400  # Ten minutes at the default poll interval.
 _SKIPPED_WITHIN_QUOTA: StepFacts = {"skipped": "the database is within its quota, and there is no NOSPACE alarm"}
 
 
-@dataclass(frozen=True, slots=True)
-class _EtcdApiMemberClient:
-    execution: RecoveryExecution
-    member: EtcdMember
-    disarms_all_at_once: ClassVar[bool] = False
-    """Whether `disarm` ignores its argument and clears every alarm in the cluster."""
-
-    @property
-    def place(self) -> str:
-        return self.member.endpoint
-
-    def status(self, *, deadline: float) -> MemberStatus:
-        return self.member.status(deadline=deadline)
-
-    def serving(self) -> MemberStatus:
-        """Return the member's status. Raises EtcdError if a voting member cannot serve a linearizable read."""
-        deadline = self.execution.limits.call_deadline
-        status = self.member.status(deadline=deadline)
-        if not status.is_learner:
-            self.member.read(linearizable=True, deadline=deadline)
-        return status
-
-    def members(self) -> tuple[Member, ...]:
-        return self.member.member_list(linearizable=True, deadline=self.execution.limits.call_deadline).members
-
-    def has_quorum(self) -> bool:
-        """Return whether the member is part of the target cluster's quorum.
-
-        Returns False if it belongs to another cluster with quorum, such as a separately bootstrapped one. Raises
-        EtcdError if there is no quorum.
-        """
-        deadline = self.execution.limits.call_deadline
-        cluster_id = self.execution.cluster_id
-        self.member.read(linearizable=True, deadline=deadline)
-        return cluster_id in (None, self.member.status(deadline=deadline).cluster_id)
-
-    def alarms(self) -> tuple[Alarm, ...]:
-        return self.member.alarms(deadline=self.execution.limits.change_deadline)
-
-    def disarm(self, alarms: Sequence[Alarm]) -> None:
-        with self.execution.admin(self.place) as admin:
-            for alarm in alarms:
-                admin.disarm(alarm, deadline=self.execution.limits.change_deadline)
-
-    def remove(self, member_id: int) -> None:
-        with self.execution.admin(self.place) as admin:
-            admin.remove_member(member_id, deadline=self.execution.limits.change_deadline)
-
-    def pin(self, name: str) -> int | None:
-        return pin_by_name(self.member, name, deadline=self.execution.limits.call_deadline)
-
-    def defragment(self, member_id: int | None, *, deadline: float) -> None:
-        with self.execution.admin(self.place) as admin:
-            admin.pin(member_id)
-            admin.defragment(deadline=deadline)
-
-
-@dataclass(frozen=True, slots=True)
-class _TalosApiMemberClient:
-    """Accesses a member through the Talos API, which requires the os:operator role and does not report cluster IDs."""
-
-    execution: RecoveryExecution
-    place: str
-    node: TalosAdmin
-    disarms_all_at_once: ClassVar[bool] = True
-
-    def status(self, *, deadline: float) -> MemberStatus:
-        return self.node.etcd_status(deadline=deadline)
-
-    def serving(self) -> MemberStatus:
-        """Return the member's status.
-
-        Raises `ConditionNotMet` if it is not serving, and NodeFault if it failed to join.
-        """
-        talos = inspect_talos_node(self.execution, self.place)
-        if has_failed(talos):
-            raise NodeFault(
-                f"etcd failed to join the cluster: {talos.etcd.latest_event_message}",
-                subject=self.place,
-                next_step=hint(
-                    "Talos gives up joining the etcd cluster after 30 minutes. To make it try again, reboot the node:",
-                    ShellCommand(f"talosctl reboot --nodes {self.place}"),
-                    "Then resume the recovery. If the join fails again, run `etcd-dr doctor`.",
-                ),
-                context={"service_text": talos.etcd.latest_event_message},
-            )
-        if talos.etcd.state != "Running":
-            raise ConditionNotMet(f"{self.place}: {describe_etcd_service(talos)}")
-        status = self.status(deadline=self.execution.limits.call_deadline)
-        if not status.is_learner and not is_serving(self.execution, self.place, talos):
-            raise ConditionNotMet(f"{self.place}: {describe_etcd_service(talos)}")
-        return status
-
-    def members(self) -> tuple[Member, ...]:
-        """Return the member list from the node's local etcd. The read requires quorum."""
-        return self.node.etcd_members(local=True, deadline=self.execution.limits.call_deadline)
-
-    def has_quorum(self) -> bool:
-        return bool(self.members())
-
-    def alarms(self) -> tuple[Alarm, ...]:
-        return self.node.etcd_alarms(deadline=self.execution.limits.change_deadline)
-
-    def disarm(self, alarms: Sequence[Alarm]) -> None:  # noqa: ARG002 - Talos can only disarm all alarms
-        self.node.disarm_alarms(deadline=self.execution.limits.change_deadline)
-
-    def remove(self, member_id: int) -> None:
-        self.node.remove_member(member_id, deadline=self.execution.limits.change_deadline)
-
-    def pin(self, name: str) -> int | None:  # noqa: ARG002 - a node has only one member
-        return None
-
-    def defragment(self, member_id: int | None, *, deadline: float) -> None:  # noqa: ARG002 - as in `pin`
-        self.node.defragment(deadline=deadline)
-
-
-RecoveryMemberClient = _EtcdApiMemberClient | _TalosApiMemberClient
-
-
-@contextmanager
-def open_member(address: str, step: steps.MemberStep, execution: RecoveryExecution) -> Iterator[RecoveryMemberClient]:
-    if step.uses_machine_api:
-        with execution.talos(address) as node:
-            yield _TalosApiMemberClient(execution, address, node)
-    else:
-        with execution.member(address) as member:
-            yield _EtcdApiMemberClient(execution, member)
-
-
-@contextmanager
-def open_member_with_quorum(step: steps.MemberStep, execution: RecoveryExecution) -> Iterator[RecoveryMemberClient]:
-    """Yield a client for the first cluster member that has quorum.
-
-    If no member is usable, the last error is raised. An AccessDenied error from any member takes precedence, because it
-    is more informative.
-    """
-    failure: EtcdError | None = None
-    for address in step.contact_points or execution.ports.connector.endpoints:
-        with open_member(address, step, execution) as member:
-            try:
-                if not member.has_quorum():
-                    continue
-            except EtcdError as error:
-                if not isinstance(failure, AccessDenied):
-                    failure = error
-                continue
-            yield member
-            return
-    raise failure or RecoveryError(
-        f"none of the configured endpoints belongs to etcd cluster {format_etcd_id(execution.cluster_id or 0)}",
-        subject=execution.plan.cluster,
-        next_step=hint("Check which cluster responds at each endpoint:", ShellCommand("etcd-dr members")),
-    )
-
-
-def remove_member(step: steps.RemoveMemberStep, execution: RecoveryExecution) -> StepFacts:
+def remove_member(
+    step: steps.RemoveMemberStep, execution: RecoveryExecution, *, open_member: OpenMember = open_etcd_member
+) -> StepFacts:
     member_id = parse_etcd_id(step.member_id)
     if member_id is None:
         raise RecoveryError(f"{step.member_id!r} is not a valid member ID", subject=execution.recovery_id)
-    was_listed = _remove_matching(step, execution, lambda member: member.id == member_id)
-    facts: StepFacts = {"was_there": was_listed}
-    if step.uses_machine_api:
-        facts["was_listed"] = was_listed  # Programs that read Talos recovery journals rely on this key.
-    return facts
+    was_listed = _remove_matching(step, execution, lambda member: member.id == member_id, open_member=open_member)
+    return {"was_there": was_listed}
 
 
 def update_peer_urls(step: steps.UpdatePeerUrls, execution: RecoveryExecution) -> StepFacts:
@@ -244,7 +82,7 @@ def add_learner(step: steps.AddLearner, execution: RecoveryExecution) -> StepFac
 
     def add() -> StepFacts:
         with open_member_with_quorum(step, execution) as client:
-            existing = _find_by_peer_urls(client, step.peer_urls)
+            existing = find_by_peer_urls(client, step.peer_urls)
             if existing is not None and not existing.is_learner:
                 raise RecoveryError(
                     f"cannot add the learner because voting member {existing.label} ({format_etcd_id(existing.id)}) "
@@ -286,7 +124,7 @@ def promote_learner(step: steps.PromoteLearner, execution: RecoveryExecution) ->
 
     def promote() -> StepFacts:
         with open_member_with_quorum(step, execution) as client:
-            member = _find_by_peer_urls(client, step.peer_urls)
+            member = find_by_peer_urls(client, step.peer_urls)
             if member is None:
                 raise _not_listed_error(step.member, execution)
             if member.is_learner:
@@ -314,29 +152,16 @@ def _find_leader_endpoint(client: RecoveryMemberClient, execution: RecoveryExecu
     return client.place
 
 
-def await_earlier_joins(step: JoinControlPlane, execution: RecoveryExecution, *, seconds: float) -> None:
-    """Wait until the members that join earlier in the same phase are voters. etcd accepts one learner at a time."""
-    earlier_steps = itertools.takewhile(lambda planned: planned.id != step.id, execution.plan.steps)
-    joins = [join for join in earlier_steps if isinstance(join, JoinControlPlane) and join.phase == step.phase]
-
-    def check(join: JoinControlPlane) -> None:
-        if execution.has_failed.is_set():
-            raise Cancelled(f"{step.node} did not join because an earlier join failed")
-        with open_member_with_quorum(step, execution) as client:
-            member = _find_by_peer_urls(client, join.peer_urls)
-        if member is None or member.is_learner:
-            raise ConditionNotMet(f"the member on {join.node} has not joined yet")
-
-    for join in joins:
-        execution.retry(partial(check, join), retryable_reasons=RETRYABLE_MEMBERSHIP_REASONS, seconds=seconds)
-
-
-def remove_promoted(step: steps.PromoteLearner | JoinControlPlane, execution: RecoveryExecution) -> StepFacts:
+def remove_promoted(step: steps.PromoteLearner, execution: RecoveryExecution) -> StepFacts:
     """Undo a promotion by removing the member from the cluster.
 
     The member must be removed because aborting the recovery also reverts the member's data directory.
     """
-    return {"removed": _remove_matching(step, execution, lambda member: _has_urls(member, step.peer_urls))}
+    return remove_by_peer_urls(step, step.peer_urls, execution)
+
+
+def remove_by_peer_urls(step: steps.MemberStep, peer_urls: Sequence[str], execution: RecoveryExecution) -> StepFacts:
+    return {"removed": _remove_matching(step, execution, lambda member: _has_urls(member, peer_urls))}
 
 
 class _JoiningProcess:
@@ -387,7 +212,7 @@ class _JoiningProcess:
         raise ConditionNotMet(f"{start.node}: the joining member exited and is being restarted")
 
 
-def _find_by_peer_urls(client: RecoveryMemberClient, peer_urls: Sequence[str]) -> Member | None:
+def find_by_peer_urls(client: RecoveryMemberClient, peer_urls: Sequence[str]) -> Member | None:
     return next((member for member in client.members() if _has_urls(member, peer_urls)), None)
 
 
@@ -399,12 +224,18 @@ def _not_listed_error(name: str, execution: RecoveryExecution) -> RecoveryError:
     return RecoveryError(f"member {name} is no longer in the member list", subject=execution.plan.cluster)
 
 
-def _remove_matching(step: steps.MemberStep, execution: RecoveryExecution, matches: Callable[[Member], bool]) -> bool:
+def _remove_matching(
+    step: steps.MemberStep,
+    execution: RecoveryExecution,
+    matches: Callable[[Member], bool],
+    *,
+    open_member: OpenMember = open_etcd_member,
+) -> bool:
     was_listed = False
 
     def remove() -> None:
         nonlocal was_listed
-        with open_member_with_quorum(step, execution) as client:
+        with open_member_with_quorum(step, execution, open_member=open_member) as client:
             for member in filter(matches, client.members()):
                 was_listed = True
                 client.remove(member.id)
@@ -414,23 +245,16 @@ def _remove_matching(step: steps.MemberStep, execution: RecoveryExecution, match
 
 
 def compact_history(step: steps.CompactHistoryStep, execution: RecoveryExecution) -> StepFacts:
-    etcd_execution = execution.using_etcd_api()
-    if etcd_execution is None:
-        return {
-            "was_compacted": False,
-            "why": "no etcd client certificates are configured, and the Talos API does not support compaction",
-        }
-
     def compact() -> StepFacts:
-        with open_member_with_quorum(step, etcd_execution) as client:
+        with open_member_with_quorum(step, execution) as client:
             if _is_restored_within_quota(client, execution):
                 return dict(_SKIPPED_WITHIN_QUOTA)
-            with etcd_execution.member(client.place) as member, etcd_execution.admin(client.place) as admin:
+            with execution.member(client.place) as member, execution.admin(client.place) as admin:
                 revision = member.read(linearizable=True, deadline=execution.limits.call_deadline)
                 admin.compact(revision, deadline=10 * execution.limits.change_deadline)
         return {"was_compacted": True, "revision": revision}
 
-    return etcd_execution.retry(compact)
+    return execution.retry(compact)
 
 
 def _is_restored_within_quota(member: RecoveryMemberClient, execution: RecoveryExecution) -> bool:
@@ -448,13 +272,15 @@ def _is_restored_within_quota(member: RecoveryMemberClient, execution: RecoveryE
     return size_bytes < DEFAULT_QUOTA_BYTES * NEARLY_FULL_RATIO
 
 
-def defragment_member(step: steps.DefragmentMemberStep, execution: RecoveryExecution) -> StepFacts:
+def defragment_member(
+    step: steps.DefragmentMemberStep, execution: RecoveryExecution, *, open_member: OpenMember = open_etcd_member
+) -> StepFacts:
     limits = execution.limits
     sizes: list[int] = []
     [address] = step.contact_points
 
     def defragment() -> StepFacts:
-        with open_member(address, step, execution) as member:
+        with open_member(address, execution) as member:
             if _is_restored_within_quota(member, execution):
                 return dict(_SKIPPED_WITHIN_QUOTA)
             member_id = member.pin(step.member)
@@ -487,35 +313,28 @@ def await_compaction(status: Callable[..., MemberStatus], pause: Pause, limits: 
         pause(limits.poll_interval_seconds)
 
 
-def disarm_alarms(step: steps.DisarmAlarmsStep, execution: RecoveryExecution) -> StepFacts:
+def disarm_alarms(
+    step: steps.DisarmAlarmsStep,
+    execution: RecoveryExecution,
+    *,
+    open_member: OpenMember = open_etcd_member,
+    check: Callable[[Sequence[Alarm]], None] = lambda _: None,
+) -> StepFacts:
     """Disarm the etcd alarms that are listed in the plan.
 
-    Raises VerificationFailed if this would also disarm other alarms, if a database is still full, or if etcd raises an
-    alarm again.
+    Before any alarm is disarmed, `check` receives all active alarms and can raise an error. Raises VerificationFailed
+    if etcd raises an alarm again.
     """
     kinds = set(step.alarm_kinds)
     disarmed: dict[str, None] = {}  # Used as an ordered set.
 
     def disarm() -> None:
-        with open_member_with_quorum(step, execution) as member:
+        with open_member_with_quorum(step, execution, open_member=open_member) as member:
             active = member.alarms()
             selected = [alarm for alarm in active if alarm.kind in kinds]
             if not selected:
                 return
-            others = sorted({alarm.kind for alarm in active} - kinds)
-            if others and member.disarms_all_at_once:
-                raise VerificationFailed(
-                    f"cannot disarm the alarms because Talos would also disarm the new {' and '.join(others)} "
-                    f"{singular_or_plural(len(others), 'alarm', 'alarms')}, which the plan does not cover",
-                    subject=execution.plan.cluster,
-                    next_step=hint(
-                        "Abort this recovery, then create a new plan:",
-                        ShellCommand(f"etcd-dr recover abort {execution.recovery_id}"),
-                        ShellCommand("etcd-dr restore"),
-                    ),
-                )
-            if any(alarm.kind == "NOSPACE" for alarm in selected) and execution.using_etcd_api() is None:
-                _check_quota(step, execution)
+            check(active)
             disarmed.update({f"{alarm.kind}:{alarm.member_id:x}": None for alarm in selected})
             member.disarm(selected)
             if remaining := sorted({alarm.kind for alarm in member.alarms()} & kinds):
@@ -530,34 +349,3 @@ def disarm_alarms(step: steps.DisarmAlarmsStep, execution: RecoveryExecution) ->
 
     execution.retry(disarm)
     return {"disarmed": ", ".join(disarmed)}
-
-
-def _check_quota(step: steps.DisarmAlarmsStep, execution: RecoveryExecution) -> None:
-    """Raise VerificationFailed if the database on a Talos node has almost reached its quota.
-
-    Reading the configured quota requires the os:reader role. Without that role, etcd's default quota is assumed.
-    """
-    deadline = execution.limits.call_deadline
-    for name in step.contact_points:
-        with execution.talos(name) as node:
-            size_bytes = node.etcd_status(deadline=deadline).db_size_bytes
-            try:
-                spec = node.resource(ETCD_SPEC, "etcd", deadline=deadline)
-            except AccessDenied:
-                spec = None
-        quota = etcd_quota_bytes(spec.spec if spec is not None else None)
-        if size_bytes >= quota * NEARLY_FULL_RATIO:
-            raise VerificationFailed(
-                f"the database still uses {size_bytes >> 20} MiB of its {quota >> 20} MiB quota, so the next write "
-                "would raise the alarm again",
-                subject=name,
-                next_step=hint(
-                    "To increase the quota, set cluster.etcd.extraArgs.quota-backend-bytes and reboot the nodes one "
-                    "at a time:",
-                    ShellCommand(f"talosctl -n {name} edit machineconfig"),
-                    "After you increase the quota, resume the recovery:",
-                    ShellCommand(f"etcd-dr recover resume {execution.recovery_id}"),
-                    "To compact the history instead, see `etcd-dr docs runbooks/space`.",
-                ),
-                context={"db_size_bytes": size_bytes, "quota_bytes": quota},
-            )

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import MemberStatus, format_etcd_id
-from etcd_dr.domain.kubeadm.steps import MoveDuplicateManifests
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.journal import StepFacts
@@ -18,13 +17,12 @@ from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.source_data import planned_bump
 
 _STATUS_TIMEOUT_SECONDS = 2.0
-_SWITCH = MoveDuplicateManifests | steps.FenceWriters | steps.StopEtcd
 
 
 def is_preparing(execution: RecoveryExecution) -> bool:
     """Return whether the plan prepares its data in advance, and has not stopped anything yet."""
     is_prepared_early = any(isinstance(step, steps.CheckNewWrites) for step in execution.plan.steps)
-    return is_prepared_early and not execution.has_started(_SWITCH)
+    return is_prepared_early and not any(step.interrupts_service for step in execution.started_steps())
 
 
 def check_new_writes(step: steps.CheckNewWrites, execution: RecoveryExecution) -> StepFacts:

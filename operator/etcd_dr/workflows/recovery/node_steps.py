@@ -8,12 +8,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 
-from etcd_dr.domain.kubeadm.steps import StartFirstApiServer
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.assessment import MemberVerdict
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.log_excerpt import quote_explaining_lines
 from etcd_dr.domain.recovery.plan import aside_suffix
@@ -21,8 +22,8 @@ from etcd_dr.domain.snapshots.companions import find_companion
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import NodeError, NodeFault, RecoveryError, SnapshotNotFound
 from etcd_dr.hints import hint
+from etcd_dr.ports.control_plane import POD_NOT_STARTED
 from etcd_dr.workflows.companions import read_companions
-from etcd_dr.workflows.kubeadm.node_fix_steps import start_etcd_as_before
 from etcd_dr.workflows.recovery.data_directories import built_directory
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.new_writes import check_final_revision
@@ -45,9 +46,7 @@ def copy_data(step: steps.CopyData, execution: RecoveryExecution) -> StepFacts:
     return {"digest": str(digest), "size_bytes": size_bytes, "copy": str(path)}
 
 
-def fence_writers(
-    step: steps.FenceWriters | steps.LiftFence | StartFirstApiServer, execution: RecoveryExecution
-) -> StepFacts:
+def fence_writers(step: steps.PlanStep, execution: RecoveryExecution) -> StepFacts:
     node = execution.fencing_node(step.node)
     writers = node.fence_writers(recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline)
     return {"writers": ", ".join(writers)}
@@ -81,11 +80,31 @@ def stop_etcd(step: steps.StopEtcd, execution: RecoveryExecution) -> StepFacts:
 
 def undo_stop_etcd(step: steps.StopEtcd, execution: RecoveryExecution) -> StepFacts:
     """Restore etcd's original launch settings, and start etcd if it was running before the recovery."""
-    node = execution.node(step.node)
+    was_running = revert_launch_settings(step.node, execution)
+    return {"started": was_running and start_etcd_as_before(step.node, execution)}
+
+
+def revert_launch_settings(name: str, execution: RecoveryExecution) -> bool:
+    """Stop etcd and restore its launch settings. Return whether etcd was running before the recovery."""
+    node = execution.node(name)
     deadline = execution.limits.node_deadline
     was_running = node.stop_etcd(recovery_id=execution.recovery_id, deadline=deadline)
     node.restore_launch_settings(recovery_id=execution.recovery_id, deadline=deadline)
-    return {"started": was_running and start_etcd_as_before(step.node, execution)}
+    return was_running
+
+
+def start_etcd_as_before(name: str, execution: RecoveryExecution, *, tolerated_reasons: Sequence[str] = ()) -> bool:
+    """Start etcd during an abort. Return False if its settings are back, but it stays down as it was before."""
+    expected_reasons = list(tolerated_reasons)
+    if not any(m.node == name and m.verdict == MemberVerdict.ANSWERS for m in execution.plan.facts.members):
+        expected_reasons.append(POD_NOT_STARTED)  # For example, the manifest of a failed upgrade is back.
+    try:
+        execution.node(name).start_etcd(recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline)
+    except NodeFault as error:
+        if error.context.get("reason") not in expected_reasons:
+            raise
+        return False
+    return True
 
 
 def set_data_aside(step: steps.SetDataAside, execution: RecoveryExecution) -> StepFacts:
@@ -139,10 +158,7 @@ def start_etcd(step: steps.StartEtcd, execution: RecoveryExecution) -> StepFacts
 
 
 def undo_start_etcd(step: steps.StartEtcd, execution: RecoveryExecution) -> StepFacts:
-    node = execution.node(step.node)
-    deadline = execution.limits.node_deadline
-    node.stop_etcd(recovery_id=execution.recovery_id, deadline=deadline)
-    node.restore_launch_settings(recovery_id=execution.recovery_id, deadline=deadline)
+    revert_launch_settings(step.node, execution)
     return {}
 
 

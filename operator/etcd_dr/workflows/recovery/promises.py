@@ -19,6 +19,9 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import EtcdError, VerificationFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.platform_steps import (
+    target_cluster_id,
+)
 
 _OLD_MEMBER_TIMEOUT_SECONDS = 2.0
 
@@ -107,7 +110,7 @@ def check_no_second_cluster(verified_endpoints: Collection[str], execution: Reco
 
     The plan rules this out, but a machine that was declared lost can come back while the recovery runs.
     """
-    cluster_id = execution.cluster_id
+    cluster_id = target_cluster_id(execution)
     if execution.plan.expected is None or cluster_id is None:
         return
 

@@ -17,10 +17,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from types import UnionType
 
-from etcd_dr.domain.kubeadm.steps import DeleteNodes, RenewCertificates, StartFirstApiServer
-from etcd_dr.domain.pods.steps import BindVolume, ReserveVolume
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import (
     EntryKind,
@@ -32,7 +29,6 @@ from etcd_dr.domain.recovery.journal import (
 )
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.report import RecoveryReport, compose_report, report_markdown
-from etcd_dr.domain.talos.steps import TalosApplyConfig, TalosAwaitMembers, TalosBootstrap, TalosWipe
 from etcd_dr.domain.text import escape_unprintable, format_count, format_timestamp
 from etcd_dr.errors import (
     Cancelled,
@@ -63,7 +59,7 @@ from etcd_dr.workflows.recovery import (
 )
 from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPorts
 from etcd_dr.workflows.recovery.foreign_stores import mark_foreign_copies
-from etcd_dr.workflows.recovery.handlers import check_platform_supports
+from etcd_dr.workflows.recovery.handlers import check_platform_supports, describe_lasting_changes
 from etcd_dr.workflows.recovery.run_steps import execute_steps, find_steps_to_undo, undo_steps
 from etcd_dr.workflows.store_writes import STORE_FAILURES
 
@@ -73,28 +69,6 @@ _MIN_STALE_PLAN_CHECKS = 2  # A single check can outlast the grace period if a n
 _POLL_INTERVAL_SECONDS = 1.0
 _UNBLOCK_TIMEOUT_SECONDS = 60.0
 _NEW_PLAN_HINT = hint("Nothing was changed. To create a new plan, run:", ShellCommand("etcd-dr restore"))
-_IRREVERSIBLE_STEP_WARNINGS: Mapping[type[steps.PlanStep] | UnionType, str] = {
-    steps.AcceptClusterId: "The old and new cluster IDs both remain registered in the store. No action is needed.",
-    steps.TakeSnapshot: (
-        "If a snapshot of the new cluster was saved, it remains in the store, and etcd-dr may report its data as "
-        "missing. Restoring that snapshot would repeat the aborted recovery."
-    ),
-    steps.RestoreCompanions: "Control-plane files that the recovery restored remain on the nodes.",
-    RenewCertificates: "The renewed certificates remain in place.",
-    DeleteNodes: "The Nodes of the lost machines may remain deleted. The journal lists their labels and taints.",
-    ReserveVolume: "The reattached PersistentVolumes remain reserved for their original PVCs.",
-    BindVolume: "Volumes whose reclaim policy was set to Retain keep that policy.",
-    TalosApplyConfig: "New machines that received a machine configuration keep it, with the cluster's secrets.",
-    TalosWipe: "Aborting does not restore wiped nodes. This recovery saved copies of their previous data.",
-    TalosBootstrap | TalosAwaitMembers: (
-        "If a new cluster was bootstrapped, it remains in place. Aborting does not undo changes on Talos nodes."
-    ),
-    steps.LiftFence | StartFirstApiServer: (
-        "Clients that read the recovered data can miss changes until they restart. Restart the kubelet on "
-        "each worker node, then kube-proxy, CoreDNS, the network plugin, and your controllers and operators."
-    ),
-    steps.RemoveMemberStep: "Removed members do not rejoin the cluster automatically.",
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -554,6 +528,4 @@ class _RecoveryRun:
                 )
         if self._must_keep_source():
             yield f"The copy of the surviving member's database is kept at {source_data.source_file(self.execution)}"
-        for step_type, warning in _IRREVERSIBLE_STEP_WARNINGS.items():
-            if self.execution.has_started(step_type):
-                yield warning
+        yield from describe_lasting_changes(self.execution)

@@ -18,7 +18,6 @@ from contextlib import nullcontext
 from itertools import groupby
 
 from etcd_dr.concurrency import run_all
-from etcd_dr.domain.kubeadm.steps import AwaitApiServer, AwaitNodes, CheckMachines, VerifyKubernetes
 from etcd_dr.domain.recovery.journal import EntryKind, StepFacts
 from etcd_dr.domain.recovery.past_failures import DataFault
 from etcd_dr.domain.recovery.steps import (
@@ -29,7 +28,7 @@ from etcd_dr.domain.recovery.steps import (
     FetchSnapshot,
     FetchSurvivor,
     ManualStep,
-    PlaceData,
+    PlanStep,
     ProtectWorkloads,
     StageData,
     StartEtcd,
@@ -37,8 +36,6 @@ from etcd_dr.domain.recovery.steps import (
     UploadSource,
     VerifyClusterStep,
 )
-from etcd_dr.domain.recovery.stored_steps import Step
-from etcd_dr.domain.talos.steps import TalosBootstrap
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import (
     Cancelled,
@@ -49,11 +46,11 @@ from etcd_dr.errors import (
     StoreError,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.workflows.kubeadm import webhook_steps
 from etcd_dr.workflows.recovery import data_directories, node_steps, source_data
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
+from etcd_dr.workflows.recovery.handlers import step_handlers
 from etcd_dr.workflows.recovery.new_writes import is_preparing
+from etcd_dr.workflows.recovery.platform_steps import platform_steps
 
 _PREPARATION = UploadSource | CheckNewWrites | TakeSnapshot | ProtectWorkloads | BuildData | StageData
 
@@ -62,9 +59,9 @@ def execute_steps(execution: RecoveryExecution) -> None:
     """Execute all pending steps. Raises StepFailed, HandsNeeded, Cancelled or Busy."""
     pending = _pending_step_ids(execution)
     phases = _group_by_phase([step for step in execution.plan.steps if step.id in pending])
-    relaxed = webhook_steps.relaxed_phases(execution.plan)
-    for is_relaxed, group in groupby(phases, key=lambda phase: phase[0].phase in relaxed):
-        with webhook_steps.keep_relaxed(execution) if is_relaxed else nullcontext():
+    scope = platform_steps(execution.plan.platform).phase_scope(execution)
+    for is_enclosed, group in groupby(phases, key=lambda phase: phase[0].phase in scope.phases):
+        with scope.enter() if is_enclosed else nullcontext():
             for phase in group:
                 _run_phase(phase, execution)
 
@@ -75,13 +72,14 @@ def undo_steps(execution: RecoveryExecution) -> None:
         _run_phase(phase, execution, undo=True)
 
 
-def find_steps_to_undo(execution: RecoveryExecution) -> list[Step]:
+def find_steps_to_undo(execution: RecoveryExecution) -> list[PlanStep]:
     """Return the steps that have started and can be undone, in plan order."""
     started = set(execution.recorder.progress.started_steps)
-    return [step for step in execution.plan.steps if step.id in started and STEP_HANDLERS[type(step)].undo is not None]
+    handlers = step_handlers(execution.plan.platform)
+    return [step for step in execution.plan.steps if step.id in started and handlers[type(step)].undo is not None]
 
 
-def _group_by_phase(steps: Sequence[Step]) -> list[list[Step]]:
+def _group_by_phase(steps: Sequence[PlanStep]) -> list[list[PlanStep]]:
     return [list(group) for _, group in groupby(steps, key=lambda step: step.phase)]
 
 
@@ -92,12 +90,12 @@ def _pending_step_ids(execution: RecoveryExecution) -> set[str]:
     pending = {step.id for step in steps if step.id not in done}
     if is_preparing(execution):
         pending |= {step.id for step in steps if isinstance(step, _PREPARATION)}
-    unplaced = {step.member for step in steps if isinstance(step, PlaceData | TalosBootstrap) and step.id in pending}
+    unplaced = {step.installed_member for step in steps if step.installed_member and step.id in pending}
     builds = [step for step in steps if isinstance(step, BuildData)]
     pending |= {
         step.id for step in builds if step.member in unplaced and not data_directories.is_built(step, execution)
     }
-    if any(isinstance(step, BuildData | CheckMachines | UploadSource) and step.id in pending for step in steps):
+    if any(step.reads_source and step.id in pending for step in steps):
         source_steps = (step for step in steps if isinstance(step, FetchSnapshot | FetchSurvivor | ProtectWorkloads))
         finished = [step for step in source_steps if step.id not in pending]
         if finished and not source_data.is_fetched(finished[-1], execution):
@@ -108,7 +106,7 @@ def _pending_step_ids(execution: RecoveryExecution) -> set[str]:
     return pending
 
 
-def _run_phase(steps: Sequence[Step], execution: RecoveryExecution, *, undo: bool = False) -> None:
+def _run_phase(steps: Sequence[PlanStep], execution: RecoveryExecution, *, undo: bool = False) -> None:
     """Run the steps of one phase concurrently.
 
     If several steps raise errors, only one error is propagated. The order of precedence is StepFailed, HandsNeeded,
@@ -118,7 +116,7 @@ def _run_phase(steps: Sequence[Step], execution: RecoveryExecution, *, undo: boo
     if cancellation.is_cancelled:
         raise _record_interruption(execution, undo=undo)
 
-    def run_unless_cancelled(step: Step) -> EtcdDrError | None:
+    def run_unless_cancelled(step: PlanStep) -> EtcdDrError | None:
         return None if cancellation.is_cancelled else run_step(step, execution, undo=undo)
 
     # Prompt in this thread, so that a signal can interrupt the prompt.
@@ -139,11 +137,11 @@ def _run_phase(steps: Sequence[Step], execution: RecoveryExecution, *, undo: boo
         raise _record_interruption(execution, undo=undo)
 
 
-def run_step(step: Step, execution: RecoveryExecution, *, undo: bool = False) -> EtcdDrError | None:
+def run_step(step: PlanStep, execution: RecoveryExecution, *, undo: bool = False) -> EtcdDrError | None:
     """Execute or undo a step. Return its error, or None on success. Journal write errors propagate."""
     recorder = execution.recorder
     clock = execution.context.clock
-    handler = STEP_HANDLERS[type(step)]
+    handler = step_handlers(execution.plan.platform)[type(step)]
     action = handler.undo if undo else handler.execute
     if action is None:  # The step has nothing to undo.
         return None
@@ -185,7 +183,7 @@ def _record_interruption(execution: RecoveryExecution, *, undo: bool) -> Cancell
 
 
 def _step_failed_error(
-    step: Step, error: EtcdDrError, execution: RecoveryExecution, *, other_failures: int, undo: bool
+    step: PlanStep, error: EtcdDrError, execution: RecoveryExecution, *, other_failures: int, undo: bool
 ) -> StepFailed:
     others_suffix = (
         f" ({format_count(other_failures, 'other step')} in this phase also failed)" if other_failures else ""
@@ -231,7 +229,7 @@ def _is_verified(execution: RecoveryExecution) -> bool:
 
 def _describe_kubernetes(execution: RecoveryExecution) -> str:
     done = execution.recorder.progress.done
-    checks = (step for step in execution.plan.steps if isinstance(step, AwaitApiServer | VerifyKubernetes | AwaitNodes))
+    checks = (step for step in execution.plan.steps if step.checks_kubernetes)
     facts = execution.recorder.progress.facts
     is_incomplete = any(step.id not in done or facts.get(step.id, {}).get("not_asked") for step in checks)
     return (

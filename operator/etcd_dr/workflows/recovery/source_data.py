@@ -19,6 +19,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
+from typing import Protocol
 
 from etcd_dr import boltdb
 from etcd_dr.boltdb.source import TRAILER_BYTES
@@ -33,13 +34,10 @@ from etcd_dr.domain.records import parse_record
 from etcd_dr.domain.recovery.candidate import LogRestorePoint
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.past_failures import DataFault
-from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, FetchSurvivor, PlaceData, SetDataAside
-from etcd_dr.domain.recovery.stored_steps import Step
-from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS
+from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, FetchSurvivor, PlaceData, PlanStep, SetDataAside
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, Manifest
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.talos.node_state import DATABASE_FILE
 from etcd_dr.domain.text import format_timestamp
 from etcd_dr.errors import (
     AccessDenied,
@@ -52,9 +50,8 @@ from etcd_dr.errors import (
     StoreError,
 )
 from etcd_dr.hints import hint
-from etcd_dr.ports.etcd import EtcdMember
+from etcd_dr.ports.etcd import SnapshotStream
 from etcd_dr.ports.files import FileSink
-from etcd_dr.ports.talos import TalosAdmin, TalosNode
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.build import fetch_restore_point
 from etcd_dr.workflows.changes.read import read_change_log
@@ -69,11 +66,15 @@ from etcd_dr.workflows.snapshots.expectations import evaluate_login, find_user, 
 from etcd_dr.workflows.transfer import OnDamage, ReadBackResult, fetch_snapshot, receive_stream
 
 
+class SnapshotSender(Protocol):
+    def snapshot(self, *, stall_deadline: float, total_deadline: float) -> SnapshotStream: ...
+
+
 def source_file(execution: RecoveryExecution) -> Path:
     return execution.workspace.path("source", "snapshot.db")
 
 
-def is_fetched(step: Step, execution: RecoveryExecution) -> bool:
+def is_fetched(step: PlanStep, execution: RecoveryExecution) -> bool:
     """Return whether the source database is as the step has left it."""
     facts = execution.recorder.progress.facts.get(step.id, {})
     path = source_file(execution)
@@ -278,17 +279,30 @@ def _read_planned_manifest(step: FetchSnapshot, execution: RecoveryExecution, ar
 
 
 def fetch_survivor(step: FetchSurvivor, execution: RecoveryExecution) -> StepFacts:
+    return download_survivor(step, execution, copy_file=partial(_read_survivor, step, execution))
+
+
+def download_survivor(
+    step: FetchSurvivor,
+    execution: RecoveryExecution,
+    *,
+    copy_file: Callable[[Path], Digest],
+    check: Callable[[DatabaseStatus], None] = lambda _: None,
+) -> StepFacts:
+    """Save and verify a surviving member's data.
+
+    If the member cannot send a snapshot, `copy_file` copies its database file. `check` can reject the intact database.
+    """
     path = source_file(execution)
     streamed = _stream_survivor(step, execution, path) if step.endpoint else None
-    digest = streamed or _read_survivor(step, execution, path)
+    digest = streamed or copy_file(path)
     examination = boltdb.examine(path, with_hash_kv=True, before_bump=bool(planned_bump(execution)), check_trailer=True)
     status = _require_intact(
         examination, subject=f"member {step.member}", context=DataFault.DAMAGED_MEMBERS.record([step.member])
     )
     is_equal = _compare_with_live_hash(step, execution, path, status) if streamed else None
     _compare_with_snapshot(step, execution, path, status)
-    if execution.ports.talos is not None:
-        _raise_if_unexpectedly_old(step, execution, status)
+    check(status)
     if not examination.trailer.present:
         digest = _append_trailer(execution, path)
     facts = _fetched_facts(execution, path, examination, status, digest=digest)
@@ -307,7 +321,7 @@ def database_for_checks(execution: RecoveryExecution) -> Path:
     if not (step.endpoint and _stream_survivor(step, execution, path)):
         node = execution.node(step.node)
         read = partial(node.read_database, deadline=execution.limits.copy_deadline(0))
-        download_from_node(execution, path, read, node=step.node, total_bytes=_planned_bytes(execution))
+        download_from_node(execution, path, read, node=step.node, total_bytes=planned_source_bytes(execution))
     return path
 
 
@@ -367,19 +381,6 @@ def _compare_with_snapshot(
         )
 
 
-def _raise_if_unexpectedly_old(step: FetchSurvivor, execution: RecoveryExecution, status: DatabaseStatus) -> None:
-    """Stop if the plan could not state the loss, and the member turns out to lack known writes."""
-    source = execution.plan.source
-    highest = execution.plan.highest_revision_seen or 0
-    if source is not None and source.revision is None and status.current_revision < highest:
-        raise RecoveryError(
-            f"the member's data is at revision {status.current_revision}, but the cluster had reached {highest}",
-            subject=f"member {step.member}",
-            next_step="Abort this recovery, and start again to compare the member with the other sources. That "
-            "requires space for each member's database in the scratch directory.",
-        )
-
-
 def _read_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path) -> Digest:
     """Copy the surviving member's database file from its node, and return the file's digest.
 
@@ -389,8 +390,6 @@ def _read_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path
     If the recovery was resumed on another machine, an earlier step may already have moved the data directory aside. In
     that case, the directory is moved back while the file is copied.
     """
-    if execution.ports.talos is not None:
-        return save_talos_file(execution, step.node, DATABASE_FILE, path, total_bytes=_planned_bytes(execution))[0]
     node = execution.node(step.node)
     limits = execution.limits
     data = node.inspect(deadline=limits.node_deadline).data
@@ -401,19 +400,19 @@ def _read_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path
     if was_set_aside:
         node.revert_data(recovery_id=execution.recovery_id, deadline=limits.node_deadline)
     read = partial(node.read_database, deadline=limits.copy_deadline(0))
-    digest, _ = download_from_node(execution, path, read, node=step.node, total_bytes=_planned_bytes(execution))
+    digest, _ = download_from_node(execution, path, read, node=step.node, total_bytes=planned_source_bytes(execution))
     if was_set_aside:
         node.set_data_aside(recovery_id=execution.recovery_id, deadline=limits.node_deadline)
     return digest
 
 
-def _planned_bytes(execution: RecoveryExecution) -> int | None:
+def planned_source_bytes(execution: RecoveryExecution) -> int | None:
     source = execution.plan.source
     return source.plain_size_bytes if source is not None else None
 
 
 def save_snapshot(
-    execution: RecoveryExecution, member: EtcdMember | TalosNode, path: Path, *, subject: str, size_bytes: int
+    execution: RecoveryExecution, member: SnapshotSender, path: Path, *, subject: str, size_bytes: int
 ) -> Digest:
     limits = execution.limits.snapshot
     total_deadline = limits.stream_deadline(size_bytes)
@@ -424,34 +423,6 @@ def save_snapshot(
     ):
         checked = receive_stream(stream, part.write, subject=subject, context=execution.context)
     return checked.plain_digest
-
-
-def save_talos_file(
-    execution: RecoveryExecution, name: str, source: str, path: Path, *, total_bytes: int | None
-) -> tuple[Digest, int]:
-    """Download a file from a Talos node, and return its digest and size.
-
-    The caller must check for truncation, because Talos reports a failed read as the end of the file.
-    """
-
-    def download(node: TalosAdmin) -> tuple[Digest, int]:
-        with execution.context.phase(f"copying from {name}", total_bytes=total_bytes):
-            return execution.save(path, partial(read_talos_file, execution, node, source))
-
-    return execution.talos_transfer(name, download)
-
-
-def read_talos_file(
-    execution: RecoveryExecution, node: TalosAdmin, source: str, write: Callable[[bytes], object]
-) -> None:
-    limits = execution.limits
-    with (
-        node.read_stream(source, stall_deadline=limits.stall_deadline, total_deadline=UNLIMITED_SECONDS) as stream,
-        execution.context.cancellation.on_cancel(stream.cancel),
-    ):
-        for chunk in stream:
-            write(chunk.blob)
-            execution.context.progress.advance(len(chunk.blob))
 
 
 def describe_edited_source(execution: RecoveryExecution) -> StepFacts:

@@ -5,28 +5,72 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
 
-from etcd_dr.concurrency import run_all
-from etcd_dr.domain.nodes.report import NodeAccess
-from etcd_dr.errors import EtcdError, Failure
+from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS
+from etcd_dr.domain.talos.node_state import DATABASE_FILE
+from etcd_dr.errors import (
+    EtcdError,
+    UsageError,
+)
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.ports.talos import TalosAdmin, TalosFleet
-from etcd_dr.workflows.nodes.access import NODE_TIMEOUT_SECONDS, PARALLEL_NODES
-from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPorts
+from etcd_dr.workflows.reconnect import repeat_if_dropped
+from etcd_dr.workflows.recovery.execution import PlatformAccess, RecoveryExecution, RecoveryPorts, ResultT
 
 
 @dataclass(frozen=True, slots=True)
-class TalosAccess:
+class TalosAccess(PlatformAccess):
+    """Reaches the nodes and their members through the machine API.
+
+    Attributes:
+        read_config_files: Returns the user's machine configurations by their paths.
+        confirmed_fingerprints: The certificates that the user has confirmed in place of those in the plan, by node.
+    """
+
     fleet: TalosFleet
     read_config_files: Callable[[], Mapping[str, bytes]] = dict
     confirmed_fingerprints: Mapping[str, str] = field(default_factory=dict)
 
+    timeout_hint = hint("Check the nodes:", ShellCommand("etcd-dr doctor"))
+
+    def connector(self, ports: RecoveryPorts) -> EtcdConnector:
+        return ports.tools.connector
+
+    def is_transient(self, error: EtcdError) -> bool:
+        """Return True, because the machine API does not report why etcd rejected a request."""
+        return True
+
+    def read_database(self, node: str, write: Callable[[bytes], object], execution: RecoveryExecution) -> None:
+        with open_talos_node(execution, node) as connection:
+            _read_file(execution, connection, DATABASE_FILE, write)
+
 
 def talos_access(ports: RecoveryPorts) -> TalosAccess:
-    return TalosAccess(ports.require_talos(), ports.read_config_files, ports.confirmed_fingerprints)
+    """Return the access to the nodes. Raises UsageError if the configuration is not for Talos."""
+    if not isinstance(ports.access, TalosAccess):
+        raise UsageError(
+            "the plan is for Talos, but the configuration does not specify how to connect to Talos",
+            next_step="Resume with the configuration that was used to create the plan, or specify --talosconfig "
+            "FILE --talos-nodes IP,IP,IP.",
+        )
+    return ports.access
 
 
 def with_confirmed_fingerprints(ports: RecoveryPorts, fingerprints: Mapping[str, str]) -> RecoveryPorts:
-    return replace(ports, confirmed_fingerprints=fingerprints)
+    if not fingerprints:
+        return ports
+    return replace(ports, access=replace(talos_access(ports), confirmed_fingerprints=fingerprints))
+
+
+def using_etcd_api(execution: RecoveryExecution) -> RecoveryExecution | None:
+    """Return an execution that reaches the members through the etcd API, or None if that API is not configured."""
+    if execution.ports.etcd is None:
+        return None
+    return replace(execution, ports=replace(execution.ports, access=PlatformAccess()))
 
 
 @contextmanager
@@ -35,15 +79,47 @@ def open_talos_node(execution: RecoveryExecution, name: str) -> Iterator[TalosAd
         yield node
 
 
-def check_talos_access(fleet: TalosFleet) -> tuple[NodeAccess, ...]:
+def run_transfer(execution: RecoveryExecution, name: str, transfer: Callable[[TalosAdmin], ResultT]) -> ResultT:
+    """Run a transfer. If its connection drops or stalls, wait until the node responds, and start it again."""
 
-    def check(address: str) -> NodeAccess:
-        location = f"Talos API {address}"
-        try:
-            with closing(fleet.open(address)) as node:
-                node.version(deadline=NODE_TIMEOUT_SECONDS)
-        except EtcdError as error:
-            return NodeAccess(address, location, Failure.of(error))
-        return NodeAccess(address, location)
+    def attempt() -> ResultT:
+        with open_talos_node(execution, name) as node:
+            return transfer(node)
 
-    return tuple(run_all(check, fleet.nodes(), limit=PARALLEL_NODES))
+    def contact() -> None:
+        with open_talos_node(execution, name) as node:
+            node.version(deadline=execution.limits.call_deadline)
+
+    def wait_for_node(error: EtcdError) -> None:
+        execution.warn("recovery.transfer_broken", node=name, error=error)
+        execution.ports.on_wait(f"retrying an interrupted transfer: {error}")
+        execution.ports.pause(execution.limits.poll_interval_seconds)
+        execution.retry(contact, seconds=execution.limits.reboot_deadline)
+
+    return repeat_if_dropped(attempt, before_retry=wait_for_node, repeats_stalled=True)
+
+
+def save_talos_file(
+    execution: RecoveryExecution, name: str, source: str, path: Path, *, total_bytes: int | None
+) -> tuple[Digest, int]:
+    """Download a file from a Talos node, and return its digest and size.
+
+    The caller must check for truncation, because Talos reports a failed read as the end of the file.
+    """
+
+    def download(node: TalosAdmin) -> tuple[Digest, int]:
+        with execution.context.phase(f"copying from {name}", total_bytes=total_bytes):
+            return execution.save(path, partial(_read_file, execution, node, source))
+
+    return run_transfer(execution, name, download)
+
+
+def _read_file(execution: RecoveryExecution, node: TalosAdmin, source: str, write: Callable[[bytes], object]) -> None:
+    limits = execution.limits
+    with (
+        node.read_stream(source, stall_deadline=limits.stall_deadline, total_deadline=UNLIMITED_SECONDS) as stream,
+        execution.context.cancellation.on_cancel(stream.cancel),
+    ):
+        for chunk in stream:
+            write(chunk.blob)
+            execution.context.progress.advance(len(chunk.blob))

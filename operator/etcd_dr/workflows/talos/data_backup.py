@@ -21,7 +21,8 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.source_data import save_snapshot, save_talos_file
+from etcd_dr.workflows.recovery.source_data import save_snapshot
+from etcd_dr.workflows.talos.access import open_talos_node, run_transfer, save_talos_file
 
 _MAX_COPY_ATTEMPTS = 3
 _PREALLOCATED_WAL = re.compile(r"wal/\d+\.tmp")
@@ -75,15 +76,17 @@ def _save_consistent_copy(name: str, folder: str, execution: RecoveryExecution) 
     """Save a snapshot next to files that changed during the copy, if no other member will keep the data."""
     if not execution.plan.replaces_viable_cluster:
         return
-    with execution.talos(name) as node:
+    with open_talos_node(execution, name) as node:
         try:
             status = node.etcd_status(deadline=execution.limits.call_deadline)
         except EtcdError:
             return  # etcd is not running, so the files are an exact copy.
     if not status.is_learner:
         path = execution.workspace.path("copies", folder, "snapshot.db")
-        execution.talos_transfer(
-            name, lambda node: save_snapshot(execution, node, path, subject=name, size_bytes=status.db_size_bytes)
+        run_transfer(
+            execution,
+            name,
+            lambda node: save_snapshot(execution, node, path, subject=name, size_bytes=status.db_size_bytes),
         )
 
 
@@ -94,7 +97,7 @@ def _copy_files(name: str, folder: str, execution: RecoveryExecution) -> dict[st
     """
     sizes = {}
     for subdirectory in ("snap", "wal"):
-        with execution.talos(name) as node:
+        with open_talos_node(execution, name) as node:
             listing = node.list_directory(
                 f"{DATA_DIRECTORY}/member/{subdirectory}", deadline=execution.limits.call_deadline
             )

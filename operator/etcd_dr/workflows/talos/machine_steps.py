@@ -36,6 +36,7 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution, RecoveryPorts
+from etcd_dr.workflows.talos.access import open_talos_node, talos_access
 from etcd_dr.workflows.talos.config_check import read_configs, read_peers
 from etcd_dr.workflows.talos.config_files import read_planned_config
 from etcd_dr.workflows.talos.node_steps import describe_etcd_service, inspect_talos_node
@@ -45,7 +46,7 @@ _DISCOVERY_SECONDS = 120.0
 
 def check_config(step: TalosCheckConfig, execution: RecoveryExecution) -> StepFacts:
     _send_config(step, execution, dry_run=True)
-    return {"fingerprint": execution.ports.confirmed_fingerprints.get(step.node, step.fingerprint)}
+    return {"fingerprint": talos_access(execution.ports).confirmed_fingerprints.get(step.node, step.fingerprint)}
 
 
 def apply_config(step: TalosApplyConfig, execution: RecoveryExecution) -> StepFacts:
@@ -97,7 +98,7 @@ def _check_discovery(name: str, execution: RecoveryExecution) -> None:
 def _is_configured(step: TalosApplyConfig, execution: RecoveryExecution) -> bool:
     for address in dict.fromkeys((step.node, step.maintenance_address)):
         try:
-            with execution.talos(address) as node:
+            with open_talos_node(execution, address) as node:
                 node.version(deadline=execution.limits.call_deadline)
         except (TlsRefused, MemberUnreachable, MemberTimeout) as error:
             if error.context.get("clock_skew"):  # The dates are checked only if the cluster's CA is the issuer.
@@ -111,8 +112,8 @@ def _send_config(step: TalosConfigStep, execution: RecoveryExecution, *, dry_run
     """Raises NodeFault if the machine is not the confirmed one, or if it rejects the configuration."""
     ports = execution.ports
     body = read_planned_config(step, ports)
-    fingerprint = ports.confirmed_fingerprints.get(step.node, step.fingerprint)
-    with closing(ports.require_talos().open_maintenance(step.maintenance_address, fingerprint=fingerprint)) as api:
+    fingerprint = talos_access(ports).confirmed_fingerprints.get(step.node, step.fingerprint)
+    with closing(talos_access(ports).fleet.open_maintenance(step.maintenance_address, fingerprint=fingerprint)) as api:
         try:
             api.apply_config(body, dry_run=dry_run, deadline=execution.limits.change_deadline)
         except (MemberUnreachable, MemberTimeout):
@@ -140,7 +141,7 @@ def find_changed_fingerprints(pending: Sequence[TalosApplyConfig], ports: Recove
     """Return the fingerprint of each machine that is in maintenance mode with another certificate than in the plan."""
     changed = {}
     for step in pending:
-        with suppress(EtcdError), closing(ports.require_talos().open_maintenance(step.maintenance_address)) as api:
+        with suppress(EtcdError), closing(talos_access(ports).fleet.open_maintenance(step.maintenance_address)) as api:
             fingerprint = api.inspect(deadline=ports.limits.call_deadline).fingerprint
             if fingerprint != step.fingerprint:
                 changed[step.node] = fingerprint

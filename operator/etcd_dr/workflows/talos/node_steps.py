@@ -71,6 +71,7 @@ from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.data_directories import built_directory
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
 from etcd_dr.workflows.recovery.preflight import check_this_machine
+from etcd_dr.workflows.talos.access import open_talos_node, run_transfer
 from etcd_dr.workflows.talos.config_check import joining_nodes
 from etcd_dr.workflows.talos.data_backup import copy_again, has_current_copy
 from etcd_dr.workflows.talos.examine import TALOS_QUERIES
@@ -164,7 +165,7 @@ def read_talos_report(node: TalosNode, *, name: str, deadline: float, for_assess
 
 
 def inspect_talos_node(execution: RecoveryExecution, name: str) -> TalosReport:
-    with execution.talos(name) as node:
+    with open_talos_node(execution, name) as node:
         return read_talos_report(node, name=name, deadline=execution.limits.call_deadline, for_assessment=False)
 
 
@@ -175,7 +176,7 @@ def _inspect_when_reachable(execution: RecoveryExecution, name: str) -> TalosRep
 
 def read_boot_id(execution: RecoveryExecution, name: str) -> str:
     """Return the kernel's boot ID, which changes on every boot (proc(5), random/boot_id). Requires os:admin."""
-    with execution.talos(name) as node:
+    with open_talos_node(execution, name) as node:
         body = node.read_file(BOOT_ID_FILE, limit_bytes=128, deadline=execution.limits.call_deadline)
     return body.decode("ascii", "replace").strip()
 
@@ -195,7 +196,7 @@ def is_serving(execution: RecoveryExecution, name: str, talos: TalosReport) -> b
     if talos.etcd.is_healthy:
         return True
     try:
-        with execution.talos(name) as node:
+        with open_talos_node(execution, name) as node:
             return bool(node.etcd_members(local=True, deadline=execution.limits.call_deadline))
     except EtcdError:
         return False
@@ -273,7 +274,7 @@ def _check_node(talos: TalosReport, step: TalosPreflight, execution: RecoveryExe
 def _check_clock_offset(name: str, execution: RecoveryExecution) -> None:
     """Raise NodeFault if the certificate of the node's next boot would not become valid here in time."""
     try:
-        with execution.talos(name) as node:
+        with open_talos_node(execution, name) as node:
             reading = node.clock_reading(deadline=execution.limits.call_deadline)
     except EtcdError:
         return  # Not every node reports its time.
@@ -340,7 +341,7 @@ def reset_and_wait(name: str, labels: tuple[str, ...], execution: RecoveryExecut
     Raises NodeFault if the node still has its etcd data after the reboot.
     """
     limits = execution.limits
-    with execution.talos(name) as node:
+    with open_talos_node(execution, name) as node:
         try:
             node.reset(labels, deadline=limits.change_deadline)
         except CONNECTION_ERRORS as error:
@@ -421,7 +422,7 @@ def reboot_and_wait(name: str, execution: RecoveryExecution, *, boot: object) ->
     """Reboot the node if its boot ID is still `boot`, and return the new boot ID."""
     limits = execution.limits
     if read_boot_id(execution, name) == boot:
-        with execution.talos(name) as node:
+        with open_talos_node(execution, name) as node:
             node.reboot(deadline=limits.change_deadline)
     return execution.retry(lambda: _require_new_boot_id(execution, name, previous=boot), seconds=limits.reboot_deadline)
 
@@ -542,7 +543,7 @@ def _upload(step: TalosBootstrap, execution: RecoveryExecution) -> int:
         attempts += 1
         _retry_while_not_ready(partial(upload, node), execution)
 
-    execution.talos_transfer(step.node, send)
+    run_transfer(execution, step.node, send)
     return attempts
 
 
@@ -561,7 +562,7 @@ def _request_bootstrap(step: TalosBootstrap, execution: RecoveryExecution) -> bo
     """Call the Talos Bootstrap API. Return True if it succeeded, or False if the node's state must be rechecked."""
 
     def send() -> None:
-        with execution.talos(step.node) as node:
+        with open_talos_node(execution, step.node) as node:
             node.bootstrap(recover=True, deadline=execution.limits.change_deadline)
 
     try:
@@ -610,7 +611,7 @@ def _check_restored(step: TalosBootstrap, execution: RecoveryExecution, *, boot:
 
 
 def _verify_member(step: TalosBootstrap, execution: RecoveryExecution) -> StepFacts:
-    with execution.talos(step.node) as node:
+    with open_talos_node(execution, step.node) as node:
         status = node.etcd_status(deadline=execution.limits.call_deadline)
     member_id = format_etcd_id(status.member_id)
     expected = (

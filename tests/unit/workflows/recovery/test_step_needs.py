@@ -25,22 +25,21 @@ from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.check_rules import step_needs
 from etcd_dr.ports.control_plane import Node as NodePort
 from etcd_dr.ports.kubeadm import KubeadmNode
-from etcd_dr.ports.pods import Volumes
-from etcd_dr.workflows.recovery.handlers import STEP_HANDLERS
+from etcd_dr.workflows.recovery.handlers import step_handlers
 
-_ADAPTERS = "etcd_dr.adapters.nodes"
+_ADAPTERS = ("etcd_dr.adapters.nodes", "etcd_dr.adapters.kubeadm", "etcd_dr.adapters.systemd")
 _SHARED_MODULES = (
-    "node",
-    "data_directory",
-    "staging",
-    "member_files",
-    "inspection",
-    "shell",
-    "kubelet",
-    "kubernetes_pods",
-    "kubeadm",
+    "nodes.node",
+    "nodes.data_directory",
+    "nodes.staging",
+    "nodes.member_files",
+    "nodes.inspection",
+    "nodes.shell",
+    "kubeadm.kubelet",
+    "kubeadm.kubernetes_pods",
+    "kubeadm.node",
 )
-_PLATFORM_MODULES = {"static-pod": ("static_pod",), "systemd": ("systemd",)}
+_PLATFORM_MODULES = {"static-pod": ("kubeadm.static_pod",), "systemd": ("systemd.service",)}
 _NODE_OPERATIONS = {name for protocol in (NodePort, KubeadmNode) for name in dir(protocol)} - {"close", "inspect"}
 """`inspect` has already succeeded on every node when the plan was created."""
 _BUILTINS = {
@@ -92,8 +91,8 @@ _OPTIONAL = {
 """Programs without which the scripts continue with less information or with another method."""
 _MACHINE_STEPS = [
     step_type
-    for step_type, handler in STEP_HANDLERS.items()
-    if step_type is not steps.Preflight and handler.requires is not Volumes and "Talos" not in step_type.__name__
+    for step_type in step_handlers("static-pod")
+    if step_type is not steps.Preflight and step_type.__module__ in (steps.__name__, RenewCertificates.__module__)
 ]
 _PARSER = Parser(Language(tree_sitter_bash.language()))
 
@@ -107,7 +106,7 @@ def names_in(code: CodeType) -> set[str]:
 def methods_by_name(platform: str) -> dict[str, list[FunctionType]]:
     methods = defaultdict(list)
     for module_name in (*_SHARED_MODULES, *_PLATFORM_MODULES[platform]):
-        module = importlib.import_module(f"{_ADAPTERS}.{module_name}")
+        module = importlib.import_module(f"etcd_dr.adapters.{module_name}")
         for cls in vars(module).values():
             if isinstance(cls, type) and cls.__module__ == module.__name__:
                 for name, member in vars(cls).items():
@@ -127,7 +126,7 @@ def scripts_of(*functions: object, platform: str) -> set[str]:
         if not isinstance(function, FunctionType) or function in visited:
             continue
         visited.add(function)
-        if not function.__module__.startswith(("etcd_dr.workflows", _ADAPTERS)):
+        if not function.__module__.startswith(("etcd_dr.workflows", *_ADAPTERS)):
             continue
         is_adapter = function.__module__.startswith(_ADAPTERS)
         names = names_in(function.__code__)
@@ -171,7 +170,7 @@ def programs_in(script: str) -> tuple[set[str], set[str]]:
 
 
 def programs_of(step_type: type[steps.PlanStep], platform: str) -> set[str]:
-    handler = STEP_HANDLERS[step_type]
+    handler = step_handlers(platform)[step_type]
     parsed = [programs_in(script) for script in scripts_of(handler.execute, handler.undo, platform=platform)]
     functions = programs_in(PREAMBLE)[1].union(*(defined for _, defined in parsed))
     return set().union(*(commands for commands, _ in parsed)) - functions - _BUILTINS - _KEYWORDS

@@ -1,0 +1,1 @@
+"""Workflows for etcd as a systemd service."""

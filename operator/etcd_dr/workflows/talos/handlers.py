@@ -1,0 +1,75 @@
+"""The handlers of the steps that use the Talos machine API."""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.talos.steps import (
+    TalosApplyConfig,
+    TalosAwaitMembers,
+    TalosAwaitReady,
+    TalosBootstrap,
+    TalosCheckConfig,
+    TalosCompactHistory,
+    TalosCompareConfigs,
+    TalosCopyData,
+    TalosDefragmentMember,
+    TalosDisarmAlarms,
+    TalosPreflight,
+    TalosReboot,
+    TalosRemoveMember,
+    TalosVerifyCluster,
+    TalosWipe,
+)
+from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.platform_steps import (
+    AbortWarnings,
+    PlatformSteps,
+    StepHandler,
+    handler,
+)
+from etcd_dr.workflows.talos import (
+    config_check,
+    data_backup,
+    joining,
+    machine_steps,
+    member_steps,
+    node_steps,
+    source_data,
+    verification,
+)
+
+
+class TalosSteps(PlatformSteps):
+    handlers = (
+        handler(TalosPreflight, node_steps.preflight),
+        handler(TalosCompareConfigs, config_check.compare_configs),
+        handler(TalosCopyData, data_backup.copy_data),
+        handler(TalosCheckConfig, machine_steps.check_config),
+        handler(TalosApplyConfig, machine_steps.apply_config),
+        handler(TalosWipe, node_steps.wipe),
+        handler(TalosAwaitReady, node_steps.await_ready),
+        handler(TalosBootstrap, node_steps.bootstrap),
+        handler(TalosAwaitMembers, joining.await_members),
+        handler(TalosVerifyCluster, verification.verify_cluster),
+        handler(TalosRemoveMember, member_steps.remove_member),
+        handler(TalosReboot, node_steps.reboot),
+        handler(TalosCompactHistory, member_steps.compact_history),
+        handler(TalosDefragmentMember, member_steps.defragment_member),
+        handler(TalosDisarmAlarms, member_steps.disarm_alarms),
+    )
+    overrides: ClassVar[tuple[StepHandler, ...]] = (handler(steps.FetchSurvivor, source_data.fetch_survivor),)
+    abort_warnings: ClassVar[AbortWarnings] = {
+        TalosApplyConfig: "New machines that received a machine configuration keep it, with the cluster's secrets.",
+        TalosWipe: "Aborting does not restore wiped nodes. This recovery saved copies of their previous data.",
+        TalosBootstrap | TalosAwaitMembers: (
+            "If a new cluster was bootstrapped, it remains in place. Aborting does not undo changes on Talos nodes."
+        ),
+    }
+
+    def cluster_id(self, execution: RecoveryExecution) -> None:
+        """Return None, because Talos does not report etcd's cluster ID."""
+
+
+IMPLEMENTATION = TalosSteps()

@@ -1,0 +1,41 @@
+"""Fetches a surviving member's database from a Talos node."""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+
+from etcd_dr.domain.database import DatabaseStatus
+from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.steps import FetchSurvivor
+from etcd_dr.domain.talos.node_state import DATABASE_FILE
+from etcd_dr.errors import (
+    RecoveryError,
+)
+from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.source_data import download_survivor, planned_source_bytes
+from etcd_dr.workflows.talos.access import save_talos_file
+
+
+def fetch_survivor(step: FetchSurvivor, execution: RecoveryExecution) -> StepFacts:
+    def copy_file(path: Path) -> Digest:
+        total_bytes = planned_source_bytes(execution)
+        digest, _ = save_talos_file(execution, step.node, DATABASE_FILE, path, total_bytes=total_bytes)
+        return digest
+
+    check = partial(_raise_if_unexpectedly_old, step, execution)
+    return download_survivor(step, execution, copy_file=copy_file, check=check)
+
+
+def _raise_if_unexpectedly_old(step: FetchSurvivor, execution: RecoveryExecution, status: DatabaseStatus) -> None:
+    """Stop if the plan could not state the loss, and the member turns out to lack known writes."""
+    source = execution.plan.source
+    highest = execution.plan.highest_revision_seen or 0
+    if source is not None and source.revision is None and status.current_revision < highest:
+        raise RecoveryError(
+            f"the member's data is at revision {status.current_revision}, but the cluster had reached {highest}",
+            subject=f"member {step.member}",
+            next_step="Abort this recovery, and start again to compare the member with the other sources. That "
+            "requires space for each member's database in the scratch directory.",
+        )
