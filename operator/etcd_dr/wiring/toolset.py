@@ -33,7 +33,6 @@ from etcd_dr.wiring.members import (
     member_timeout_seconds,
 )
 from etcd_dr.wiring.snapshot_files import make_files_request
-from etcd_dr.wiring.talos.members import talos_nodes
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.dependencies import ensure_configured
 
@@ -43,7 +42,6 @@ if TYPE_CHECKING:
     from etcd_dr.ports.encryption_at_rest import ConfiguredKeys
     from etcd_dr.ports.keys import KeyClient
     from etcd_dr.ports.programs import EtcdPrograms, MemberHost, Restorer
-    from etcd_dr.ports.talos import TalosFleet
     from etcd_dr.workflows.companions import CompanionRequest
     from etcd_dr.workflows.external_backups.scan import BackupScanRequest
     from etcd_dr.workflows.snapshots.attempt import MemberGuard
@@ -129,10 +127,6 @@ class ConfiguredToolset:
         section = backup_wiring(target).require_etcd_api(target)
         timeout_seconds = member_timeout_seconds(target, section, "request_timeout")
         return connect_etcd(section, self.context).open_key_client(self.context, timeout_seconds=timeout_seconds)
-
-    @cached_property
-    def fleet(self) -> TalosFleet:
-        return talos_nodes(self._target.require_talos(), self.context)
 
     @cached_property
     def guard(self) -> MemberGuard:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from functools import cached_property
-from typing import Self
 
 from etcd_dr.ports.talos import TalosFleet
 from etcd_dr.wiring.talos.members import talos_nodes
@@ -12,13 +11,6 @@ from etcd_dr.wiring.toolset import ConfiguredToolset
 
 class TalosToolset(ConfiguredToolset):
     """Adds the Talos nodes to the dependencies of the snapshot workflows."""
-
-    @classmethod
-    def extend(cls, toolset: ConfiguredToolset) -> Self:
-        """Return a toolset that shares the dependencies that `toolset` has already built."""
-        extended = cls.__new__(cls)
-        vars(extended).update(vars(toolset))
-        return extended
 
     @cached_property
     def fleet(self) -> TalosFleet:
