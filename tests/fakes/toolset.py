@@ -14,7 +14,6 @@ from etcd_dr.ports.etcd import EtcdConnector, EtcdLogin
 from etcd_dr.ports.files import FileSink, ScratchDirectories, ScratchSpace
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.ports.programs import MemberHost, Restorer
-from etcd_dr.ports.talos import TalosFleet
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.companions import CompanionRequest
 from etcd_dr.workflows.snapshots.attempt import MemberGuard
@@ -37,7 +36,7 @@ class FakeToolset:
     decoder: Decoder = _UNSET
     connector: EtcdConnector = _UNSET
     etcd: EtcdConnector | None = None
-    fleet: TalosFleet = _UNSET
+    fleet: Any = _UNSET
     guard: MemberGuard = field(default_factory=MemberGuard)
     limits: SnapshotLimits = field(default_factory=SnapshotLimits)
     scratch: ScratchSpace = _UNSET

@@ -148,7 +148,3 @@ def _stored_journal(
 
 def recoveries_dir(state_dir: Path, cluster: str) -> Path:
     return state_dir.absolute() / cluster / "recoveries"
-
-
-def is_driven_by_talos(target: Target) -> bool:
-    return target.talos is not None and target.control_plane is None
