@@ -14,9 +14,7 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.etcd import AdminConnector
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
-from etcd_dr.wiring.members import (
-    connect_etcd,
-)
+from etcd_dr.wiring.members import connect_etcd
 from etcd_dr.wiring.platforms import load_wiring
 from etcd_dr.wiring.recovery import recoveries_dir, recovery_journal
 from etcd_dr.wiring.toolset import ConfiguredToolset, snapshot_limits

@@ -41,9 +41,7 @@ from etcd_dr.workflows.kubeadm import (
     version_steps,
     webhook_steps,
 )
-from etcd_dr.workflows.recovery import (
-    node_steps,
-)
+from etcd_dr.workflows.recovery import node_steps
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.platform_steps import (
     STALE_CLIENTS_WARNING,

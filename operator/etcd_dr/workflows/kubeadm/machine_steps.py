@@ -55,9 +55,7 @@ from etcd_dr.workflows.kubeadm.access import (
     shared_files,
 )
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
-from etcd_dr.workflows.recovery.member_client import (
-    open_member_with_quorum,
-)
+from etcd_dr.workflows.recovery.member_client import open_member_with_quorum
 from etcd_dr.workflows.recovery.member_steps import RETRYABLE_MEMBERSHIP_REASONS, find_by_peer_urls, remove_by_peer_urls
 from etcd_dr.workflows.recovery.restored_keys import delete_restored_keys
 

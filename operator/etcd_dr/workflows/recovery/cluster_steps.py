@@ -32,15 +32,10 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.recovery.data_directories import predicted_hash
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution, ResultT
-from etcd_dr.workflows.recovery.member_client import (
-    OpenMember,
-    open_etcd_member,
-)
+from etcd_dr.workflows.recovery.member_client import OpenMember, open_etcd_member
 from etcd_dr.workflows.recovery.member_poll import check_single_cluster, poll_members
 from etcd_dr.workflows.recovery.node_steps import etcd_exited_error, inspect_if_exited
-from etcd_dr.workflows.recovery.platform_steps import (
-    target_cluster_id,
-)
+from etcd_dr.workflows.recovery.platform_steps import target_cluster_id
 from etcd_dr.workflows.recovery.promises import (
     ReportedHash,
     check_members_agree,

@@ -25,11 +25,7 @@ from etcd_dr.domain.recovery.steps import (
     ProtectWorkloads,
 )
 from etcd_dr.domain.write_ahead_log import WAL_HEAD_BYTES, WalUnreadable, is_first_wal, read_wal_identity
-from etcd_dr.errors import (
-    EtcdDrError,
-    RecoveryError,
-    VerificationFailed,
-)
+from etcd_dr.errors import EtcdDrError, RecoveryError, VerificationFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.programs import MemberRestoreRequest
 from etcd_dr.workflows.recovery.execution import RecoveryExecution

@@ -11,7 +11,6 @@ from functools import cache
 
 from etcd_dr.domain.platforms import PLATFORM_PACKAGES
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.steps import RemoveAddresses
 from etcd_dr.errors import UsageError
 from etcd_dr.ports.control_plane import FencingNode
 from etcd_dr.workflows.recovery import (
@@ -68,7 +67,7 @@ _HANDLERS = (
     handler(steps.CompactHistory, member_steps.compact_history),
     handler(steps.DefragmentMember, member_steps.defragment_member),
     handler(steps.DisarmAlarms, member_steps.disarm_alarms),
-    handler(RemoveAddresses, restored_keys.remove_addresses),
+    handler(steps.RemoveAddresses, restored_keys.remove_addresses),
     # The store
     handler(steps.AcceptClusterId, cluster_steps.accept_cluster_id, undo=cluster_steps.keep_both_ids),
     handler(steps.TakeSnapshot, cluster_steps.take_fresh_snapshot),

@@ -7,21 +7,14 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from typing import Protocol
 
-from etcd_dr.domain.cluster import (
-    Alarm,
-    Member,
-    MemberStatus,
-    format_etcd_id,
-)
+from etcd_dr.domain.cluster import Alarm, Member, MemberStatus, format_etcd_id
 from etcd_dr.domain.recovery import steps
 from etcd_dr.errors import AccessDenied, EtcdError, RecoveryError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.etcd import EtcdMember
 from etcd_dr.workflows.pinning import pin_by_name
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.platform_steps import (
-    target_cluster_id,
-)
+from etcd_dr.workflows.recovery.platform_steps import target_cluster_id
 
 
 class RecoveryMemberClient(Protocol):

@@ -10,14 +10,9 @@ from etcd_dr.domain.cluster import Member, MemberStatus, format_etcd_id
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.text import singular_or_plural
-from etcd_dr.errors import (
-    AccessDenied,
-    EtcdError,
-)
+from etcd_dr.errors import AccessDenied, EtcdError
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
-from etcd_dr.workflows.recovery.member_client import (
-    OpenMember,
-)
+from etcd_dr.workflows.recovery.member_client import OpenMember
 
 
 @dataclass(frozen=True, slots=True)

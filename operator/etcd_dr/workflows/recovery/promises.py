@@ -19,9 +19,7 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import EtcdError, VerificationFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.platform_steps import (
-    target_cluster_id,
-)
+from etcd_dr.workflows.recovery.platform_steps import target_cluster_id
 
 _OLD_MEMBER_TIMEOUT_SECONDS = 2.0
 

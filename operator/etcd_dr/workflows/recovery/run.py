@@ -54,9 +54,7 @@ from etcd_dr.workflows.journal.lock import (
     release_all_locks,
 )
 from etcd_dr.workflows.journal.store import JournalRecorder, OnEntry, require_plan
-from etcd_dr.workflows.recovery import (
-    source_data,
-)
+from etcd_dr.workflows.recovery import source_data
 from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPorts
 from etcd_dr.workflows.recovery.foreign_stores import mark_foreign_copies
 from etcd_dr.workflows.recovery.handlers import check_platform_supports, describe_lasting_changes

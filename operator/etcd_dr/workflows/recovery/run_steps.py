@@ -37,14 +37,7 @@ from etcd_dr.domain.recovery.steps import (
     VerifyClusterStep,
 )
 from etcd_dr.domain.text import format_count
-from etcd_dr.errors import (
-    Cancelled,
-    EtcdDrError,
-    HandsNeeded,
-    PlanStale,
-    StepFailed,
-    StoreError,
-)
+from etcd_dr.errors import Cancelled, EtcdDrError, HandsNeeded, PlanStale, StepFailed, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery import data_directories, node_steps, source_data
 from etcd_dr.workflows.recovery.execution import RecoveryExecution

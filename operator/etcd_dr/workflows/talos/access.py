@@ -11,10 +11,7 @@ from pathlib import Path
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS
 from etcd_dr.domain.talos.node_state import DATABASE_FILE
-from etcd_dr.errors import (
-    EtcdError,
-    UsageError,
-)
+from etcd_dr.errors import EtcdError, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.ports.talos import TalosAdmin, TalosFleet

@@ -11,14 +11,9 @@ from itertools import takewhile
 
 from etcd_dr import boltdb
 from etcd_dr.domain.recovery.journal import EntryKind, StepFacts
-from etcd_dr.domain.talos.node_state import (
-    DATA_DIRECTORY,
-)
+from etcd_dr.domain.talos.node_state import DATA_DIRECTORY
 from etcd_dr.domain.talos.steps import TalosCopyData
-from etcd_dr.errors import (
-    EtcdError,
-    NodeFault,
-)
+from etcd_dr.errors import EtcdError, NodeFault
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.source_data import save_snapshot

@@ -23,12 +23,7 @@ from etcd_dr.domain.talos.steps import (
     TalosWipe,
 )
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.platform_steps import (
-    AbortWarnings,
-    PlatformSteps,
-    StepHandler,
-    handler,
-)
+from etcd_dr.workflows.recovery.platform_steps import AbortWarnings, PlatformSteps, StepHandler, handler
 from etcd_dr.workflows.talos import (
     config_check,
     data_backup,

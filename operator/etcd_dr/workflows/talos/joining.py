@@ -17,10 +17,7 @@ from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.talos.advice import talosctl, wipe_etcd_command
 from etcd_dr.domain.talos.methods import REPLACE_CONTAINER
 from etcd_dr.domain.talos.steps import TalosAwaitMembers
-from etcd_dr.errors import (
-    EtcdError,
-    NodeFault,
-)
+from etcd_dr.errors import EtcdError, NodeFault
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.member_poll import poll_members

@@ -26,14 +26,7 @@ from etcd_dr.domain.talos.steps import (
     TalosCompareConfigs,
     TalosConfigStep,
 )
-from etcd_dr.errors import (
-    AccessDenied,
-    EtcdError,
-    MemberTimeout,
-    MemberUnreachable,
-    NodeFault,
-    TlsRefused,
-)
+from etcd_dr.errors import AccessDenied, EtcdError, MemberTimeout, MemberUnreachable, NodeFault, TlsRefused
 from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
 from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution, RecoveryPorts
 from etcd_dr.workflows.talos.access import open_talos_node, talos_access

@@ -9,10 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from etcd_dr.domain.cluster import (
-    NEARLY_FULL_RATIO,
-    Alarm,
-)
+from etcd_dr.domain.cluster import NEARLY_FULL_RATIO, Alarm
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.talos.node_state import ETCD_SPEC, etcd_quota_bytes
 from etcd_dr.domain.talos.steps import TalosCompactHistory, TalosDefragmentMember, TalosDisarmAlarms, TalosRemoveMember

@@ -56,14 +56,7 @@ from etcd_dr.domain.talos.steps import (
     TalosReboot,
     TalosWipe,
 )
-from etcd_dr.errors import (
-    EtcdError,
-    Failure,
-    NodeFault,
-    RecoveryError,
-    TlsRefused,
-    VerificationFailed,
-)
+from etcd_dr.errors import EtcdError, Failure, NodeFault, RecoveryError, TlsRefused, VerificationFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.talos import TalosAdmin, TalosFleet, TalosNode
 from etcd_dr.workflows.reconnect import CONNECTION_ERRORS

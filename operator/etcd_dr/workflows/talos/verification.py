@@ -16,10 +16,7 @@ from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.talos.steps import TalosVerifyCluster
-from etcd_dr.errors import (
-    RevisionUnavailable,
-    SnapshotDamaged,
-)
+from etcd_dr.errors import RevisionUnavailable, SnapshotDamaged
 from etcd_dr.workflows.recovery.cluster_steps import (
     await_agreement,
     check_alarms,
@@ -29,10 +26,7 @@ from etcd_dr.workflows.recovery.cluster_steps import (
 )
 from etcd_dr.workflows.recovery.data_directories import predicted_hash
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.promises import (
-    ReportedHash,
-    check_revision,
-)
+from etcd_dr.workflows.recovery.promises import ReportedHash, check_revision
 from etcd_dr.workflows.recovery.source_data import save_snapshot
 from etcd_dr.workflows.talos.access import open_talos_node, using_etcd_api
 from etcd_dr.workflows.talos.member_client import open_talos_member
