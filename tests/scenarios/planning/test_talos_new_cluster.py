@@ -20,6 +20,7 @@ from etcd_dr.domain.recovery.situation import RecoverySituation
 from etcd_dr.domain.snapshots.selection import AtTime
 from etcd_dr.domain.talos.disk_space import required_free_bytes
 from etcd_dr.domain.talos.node_state import MountUsage
+from etcd_dr.domain.talos.reports import report_from_talos
 from etcd_dr.domain.talos.steps import TalosVerifyCluster
 from etcd_dr.errors import NothingPossible
 from fakes.catalog import catalog_of, snapshot, with_manifest
@@ -40,15 +41,13 @@ DISK_BYTES = 1 << 40
 def wiped_node(number: int, *, free_bytes: int = DISK_BYTES) -> NodeReport:
     data = ProbeResult(DataState(DATA_DIRECTORY, exists=True))
     mounts = ProbeResult((MountUsage("/var", DISK_BYTES, free_bytes),))
-    return NodeReport.from_talos(
-        node(number, services=PREPARING, data_directory=data, mounts=mounts, **ETCD_UNRESPONSIVE)
-    )
+    return report_from_talos(node(number, services=PREPARING, data_directory=data, mounts=mounts, **ETCD_UNRESPONSIVE))
 
 
 def stopped_node(number: int, *, written_at: datetime | None = NOW) -> NodeReport:
     data = DataState(DATA_DIRECTORY, exists=True, has_wal=True, database_bytes=DATABASE_BYTES, written_at=written_at)
     services = etcd_service("Failed", healthy=None)
-    return NodeReport.from_talos(node(number, services=services, data_directory=ProbeResult(data), **ETCD_UNRESPONSIVE))
+    return report_from_talos(node(number, services=services, data_directory=ProbeResult(data), **ETCD_UNRESPONSIVE))
 
 
 def talos_situation(*reports: NodeReport, has_snapshot: bool = True) -> RecoverySituation:

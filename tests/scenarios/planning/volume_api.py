@@ -12,6 +12,7 @@ from typing import Any
 from builders.planning import PlanningHarness
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.pods.reports import with_statefulset
 from etcd_dr.domain.pods.statefulset import ABANDONED_ANNOTATION
 from etcd_dr.errors import ApiUnreachable, Failure, ResourceMissing
 from fakes.control_plane import FakeNode
@@ -141,7 +142,7 @@ class FakeVolumeApi:
             pods = replace(pods, statefulset=None)
         if not self.can_list_volumes:
             pods = replace(pods, volumes=ProbeResult.failed(Failure("kubernetes.denied", "forbidden")))
-        return replace(inspect_node(), pods=pods)
+        return with_statefulset(inspect_node(), pods)
 
     def _start_member(self, node: FakeNode) -> None:
         member = self._planning.member(node.name)

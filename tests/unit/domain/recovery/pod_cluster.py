@@ -11,6 +11,7 @@ from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.members.observation import NOT_PROBED, ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.pods.reports import with_statefulset
 from etcd_dr.domain.pods.volumes import (
     VolumeReservation,
 )
@@ -159,7 +160,7 @@ class PodCluster:
             report = replace(report, statefulset=None)
         if not self.can_list_volumes:
             report = replace(report, volumes=ProbeResult.failed(Failure("kubernetes.denied", "forbidden")))
-        states = {pod: ProbeResult(replace(node, pods=report)) for pod, node in self.nodes.items()}
+        states = {pod: ProbeResult(with_statefulset(node, report)) for pod, node in self.nodes.items()}
         members = tuple(
             replace(member, node_state=states.get(pod, NOT_PROBED)) for pod, member in self._members.items()
         )

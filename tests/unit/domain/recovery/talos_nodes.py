@@ -10,7 +10,6 @@ from typing import Any
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.members.observation import NOT_PROBED, Observation, ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState
-from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     AssessmentInput,
@@ -25,6 +24,7 @@ from etcd_dr.domain.recovery.plan import Plan, PlanOrigin
 from etcd_dr.domain.recovery.planner import build_plan, propose_candidates
 from etcd_dr.domain.recovery.situation import RecoverySituation
 from etcd_dr.domain.talos.node_state import MountUsage, ServiceReport, TalosReport, TalosVersion
+from etcd_dr.domain.talos.reports import report_from_talos
 from etcd_dr.errors import Failure
 from fakes.catalog import catalog_of, snapshot
 from fakes.clock import START_TIME
@@ -76,7 +76,7 @@ def node(
         etcd_volume=ProbeResult({"type": "partition"}) if etcd_free else NOT_PROBED,
         members=ProbeResult(tuple(Member(member_id, "", (), ()) for member_id in listed_ids)),
     )
-    return NodeInspection(address, f"talos {address}", ProbeResult(NodeReport.from_talos(talos)))
+    return NodeInspection(address, f"talos {address}", ProbeResult(report_from_talos(talos)))
 
 
 def failed_node(number: int, **node_options: Any) -> NodeInspection:

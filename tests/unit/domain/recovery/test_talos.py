@@ -21,6 +21,7 @@ from etcd_dr.domain.recovery.new_cluster import expected_ids
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planner import propose_candidates
 from etcd_dr.domain.recovery.situation import RecoverySituation
+from etcd_dr.domain.talos import reports
 from etcd_dr.domain.talos.methods import IN_CONTAINER, REPLACE_CONTAINER, join_obstacle
 from etcd_dr.domain.talos.steps import (
     TalosBootstrap,
@@ -377,4 +378,6 @@ def test_joining_node_needs_space_only_for_the_data(missing_bytes: int, has_etcd
     free_bytes = restored_size_bytes(1 << 30) - missing_bytes
     joiner = node(1, free=0, etcd_free=free_bytes) if has_etcd_partition else node(1, free=free_bytes)
 
-    assert bool(join_obstacle(joiner.node_state.value.talos, source_bytes=1 << 30)) == bool(missing_bytes)
+    assert bool(join_obstacle(reports.talos_report(joiner.node_state.value), source_bytes=1 << 30)) == bool(
+        missing_bytes
+    )
