@@ -12,7 +12,7 @@ from pydantic import Field, field_validator, model_validator
 
 from etcd_dr.config.durations import PositiveDuration
 from etcd_dr.config.fields import CorrectableValue, FilePath, KeyFilePath, Section
-from etcd_dr.domain.nodes.platforms import ConfigurablePlatform
+from etcd_dr.domain.platforms import ConfigurablePlatform
 from etcd_dr.errors import ConfigError
 
 _UNIT_NAME = r"^[A-Za-z0-9:_.@\\][A-Za-z0-9:_.@\\-]*$"

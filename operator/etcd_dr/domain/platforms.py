@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 from functools import cache
 from importlib import import_module
 from importlib.util import find_spec
-from typing import TypeVar
+from typing import Literal, TypeVar
 
 from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
 
@@ -61,3 +61,6 @@ def _import_implementation(layer: str, platform: str, module: str) -> object | N
         return None
     implementation: object = import_module(f"{package}.{module}").IMPLEMENTATION
     return implementation
+
+
+ConfigurablePlatform = Literal["static-pod", "systemd", "local", "pods"]

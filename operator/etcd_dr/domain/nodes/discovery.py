@@ -18,7 +18,7 @@ from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.members.urls import is_loopback, url_host_port
 from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.nodes.etcd import LaunchConfig
-from etcd_dr.domain.nodes.platforms import ConfigurablePlatform
+from etcd_dr.domain.platforms import ConfigurablePlatform
 from etcd_dr.errors import Failure, NodeError
 
 _HOST_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,252}|[0-9a-f]*:[0-9a-f:.]+", re.ASCII)

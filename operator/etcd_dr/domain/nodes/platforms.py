@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Mapping
-from typing import ClassVar, Literal
+from typing import ClassVar
 from urllib.parse import urlsplit
 
 from etcd_dr.domain.etcd_version import EtcdVersion
@@ -25,8 +25,6 @@ from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
 from etcd_dr.domain.platforms import load_implementation
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.hints import ShellCommand, hint
-
-ConfigurablePlatform = Literal["static-pod", "systemd", "local", "pods"]
 
 RENEWAL_HINTS: Mapping[str, str] = {
     "server": "Renew the certificate. Do not restart anything else until it is renewed.",

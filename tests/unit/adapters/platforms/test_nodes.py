@@ -17,7 +17,7 @@ from etcd_dr.adapters.local.nodes import local_node
 from etcd_dr.adapters.nodes.inspection import NodeProbe
 from etcd_dr.adapters.nodes.shell import AfterMarkerWriter, LocalShell, NodeSession
 from etcd_dr.config.connections import ControlPlaneSection, LocalSection, NodeSection, StaticPodSection
-from etcd_dr.domain.nodes.platforms import ConfigurablePlatform
+from etcd_dr.domain.platforms import ConfigurablePlatform
 from etcd_dr.errors import NodeFault
 from etcd_dr.wiring.platforms import open_nodes
 from fakes.clock import FakeClock

@@ -12,7 +12,8 @@ import pytest
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.pods.control_plane import StatefulSetControlPlane
 from etcd_dr.config.connections import ControlPlaneSection, LocalSection, NodeSection, PodsSection
-from etcd_dr.domain.nodes.platforms import ConfigurablePlatform, get_platform
+from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.platforms import ConfigurablePlatform
 from etcd_dr.ports.control_plane import ControlPlane, FencingNode, FetchingNode, KubeletNode, SchedulingBlocker
 from etcd_dr.ports.kubeadm import KubeadmNode
 from etcd_dr.wiring.platforms import open_nodes
