@@ -30,6 +30,7 @@ from etcd_dr.domain.recovery.discarded_writes import DiscardedWrites
 from etcd_dr.domain.recovery.histories import DataHistory, list_histories
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock, RecoveryState
 from etcd_dr.domain.recovery.losses import Loss
+from etcd_dr.domain.recovery.planning_rules import planning_rules
 from etcd_dr.domain.recovery.report import RecoveryReport
 from etcd_dr.domain.recovery.status import RecoveryStatus, StepStatus
 from etcd_dr.domain.workloads.impact import WorkloadImpact
@@ -202,7 +203,10 @@ class AssessmentDocument(JsonDocument):
             dispute=assessment.data_conflict,
             members=[AssessedMemberDocument.of(member) for member in assessment.members],
             urgent=assessment.urgent_actions,
-            owners=[OwningControllerDocument.of(owner) for owner in assessment.owners],
+            owners=[
+                OwningControllerDocument.of(owner)
+                for owner in planning_rules(assessment.platform).find_owners(assessment)
+            ],
             histories=[DataHistoryDocument.of(history) for history in list_histories(assessment)],
             candidates=[CandidateDocument.of(candidate) for candidate in candidates],
         )

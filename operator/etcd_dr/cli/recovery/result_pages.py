@@ -32,7 +32,8 @@ from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.journal import RecoveryState, StepFacts, names_in
 from etcd_dr.domain.recovery.losses import describe_loss
-from etcd_dr.domain.recovery.report import RecoveryReport, format_actual_loss, urgent_tasks
+from etcd_dr.domain.recovery.report import RecoveryReport, format_actual_loss
+from etcd_dr.domain.recovery.reporting_rules import reporting_rules
 from etcd_dr.domain.recovery.status import RecoveryStatus
 from etcd_dr.domain.recovery.version_advice import VERSION_DIFFERS
 from etcd_dr.domain.retention.policy import SAFETY_SNAPSHOT_PROTECTION
@@ -72,7 +73,7 @@ def outcome_page(
     yield warning_blocks(map(paste.complete, outcome.warnings), style="doubtful")
     yield local_copies_page(copies, verbose=verbose)
     if is_finished:
-        first_tasks = urgent_tasks(report.kubernetes)
+        first_tasks = reporting_rules(outcome.plan.platform).urgent_tasks(report.kubernetes)
         if first_tasks:
             yield bullet_list("To finish the recovery:", [*map(paste.complete, first_tasks)])
         other_tasks = [paste.complete(task) for task in report.afterwards if task not in first_tasks]
@@ -108,8 +109,10 @@ def _state_rows(outcome: RecoveryOutcome) -> Iterator[tuple[str, Cell]]:
     report = outcome.report
     if report.verified_at is not None:
         yield "etcd", _describe_etcd(report.verification)
-    if report.kubernetes or outcome.plan.platform != "pods":  # A StatefulSet's etcd does not belong to Kubernetes.
+    if report.kubernetes:
         yield from (("Kubernetes", hint_cell(text)) for text in _describe_kubernetes_check(report.kubernetes))
+    elif label := reporting_rules(outcome.plan.platform).untested_kubernetes_label:
+        yield "Kubernetes", hint_cell(label)
     if version := report.kubernetes.get("version"):
         yield "version", str(version)
     yield "backups", _describe_backups(report)
@@ -222,9 +225,7 @@ def current_status_lines(cluster: str, current: CurrentClusterState | None) -> P
 
 
 def _describe_kubernetes_check(results: StepFacts) -> Iterator[str]:
-    if not results:
-        yield "not checked"
-    elif not any(results.get(name) for name in ("pod_ran_on", "pod_refused", "not_asked")):
+    if not any(results.get(name) for name in ("pod_ran_on", "pod_refused", "not_asked")):
         yield "the control-plane nodes are ready"
     if results.get("pod_ran_on"):
         yield f"a test pod ran on {results['pod_ran_on']}"

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from urllib.parse import urlsplit
 
+from etcd_dr.domain.kubeadm.kubernetes_plan import await_api_servers
 from etcd_dr.domain.kubeadm.steps import (
     AwaitNodes,
     CheckMachines,
@@ -74,7 +75,7 @@ def init_control_plane(plan: StepList, node: str) -> None:
     plan.add(UpdateEndpoint, nodes=())
     plan.add(RecordNodes)
     plan.add_on_nodes(MarkNode, [node])  # The taint must exist before the scheduler gets its lease.
-    plan.await_api_servers([node])
+    await_api_servers(plan, [node])
     plan.add(DeleteNodes)
 
 

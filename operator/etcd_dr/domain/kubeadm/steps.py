@@ -109,7 +109,6 @@ class StartFirstApiServer(PlanStep):
     """
 
     activity = StepActivity(Purpose.START_KUBERNETES, "start the etcd clients")
-    starts_writers = True
     is_wait = True
     kind: Literal["start-ahead"] = "start-ahead"
     title: str = "start kube-apiserver on {node} before the other API servers, and test Kubernetes"

@@ -22,12 +22,15 @@ from datetime import datetime, timedelta
 
 from etcd_dr.domain.cluster import compute_member_id, format_etcd_id, quorum_size
 from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.pods.assessment import find_statefulset
+from etcd_dr.domain.pods.reports import statefulset_report
 from etcd_dr.domain.pods.statefulset import ABANDONED_ANNOTATION, Document, StatefulSetReport
 from etcd_dr.domain.pods.steps import AbandonVolumes, BindVolume, CheckVolumes, ReserveVolume
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, Candidate, NodeEffect, Preconditions, RecoveryMethod
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
+from etcd_dr.domain.recovery.planning_rules import RESERVE_SUMMARY
 from etcd_dr.domain.recovery.regressions import snapshots_for_cluster
 from etcd_dr.domain.recovery.situation import RecoverySituation
 from etcd_dr.domain.recovery.start_and_repair import IMMEDIATE_SNAPSHOT_REASON, startable_members
@@ -54,7 +57,6 @@ _SETTLING_PERIOD = timedelta(days=1)
 This applies only if the cluster was backed up after this period and is not missing data.
 """
 _READY_TIMEOUT_SECONDS = 300.0
-_SUMMARY = "reattach the volumes of the deleted PVCs"
 _LIST_VOLUMES_HINT = hint(
     "Check for Released volumes, which may still contain all data:",
     ShellCommand("kubectl get persistentvolumes"),
@@ -170,7 +172,7 @@ class VolumeReservation:
 
     @classmethod
     def of(cls, situation: RecoverySituation) -> VolumeReservation | None:
-        report = situation.assessment.pods
+        report = find_statefulset(situation.assessment)
         return cls(situation, report) if report is not None else None
 
     # Current state of the members and volumes
@@ -659,14 +661,9 @@ class VolumeReservation:
             plan.add(AbandonVolumes, volumes=unused)
 
 
-def unsupported_reserve_candidate(situation: RecoverySituation) -> Candidate | None:
-    obstacle = "this method applies only to etcd in a StatefulSet, and no StatefulSet pods were found"
-    return _blocked_candidate(obstacle) if situation.options.method is RecoveryMethod.RESERVE else None
-
-
 def _blocked_candidate(obstacle: str, *, manual_steps: tuple[str, ...] = ()) -> Candidate:
     return Candidate(
-        way=RecoveryMethod.RESERVE, summary=_SUMMARY, obstacle=obstacle, loss=NO_LOSS, manual_steps=manual_steps
+        way=RecoveryMethod.RESERVE, summary=RESERVE_SUMMARY, obstacle=obstacle, loss=NO_LOSS, manual_steps=manual_steps
     )
 
 
@@ -678,10 +675,8 @@ def _has_no_data(member: MemberAssessment) -> bool:
     state = member.node_state.value
     if member.verdict in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED):
         return True
-    if state is not None and state.pods is not None and state.data is None:
-        return not any(
-            _bound_volume(state.pods, name) for name in state.pods.claims if name.endswith(f"-{member.node}")
-        )
+    if state is not None and state.data is None and (report := statefulset_report(state)) is not None:
+        return not any(_bound_volume(report, name) for name in report.claims if name.endswith(f"-{member.node}"))
     return member.verdict is MemberVerdict.DOWN and member.revision is not None and member.revision <= INITIAL_REVISION
 
 

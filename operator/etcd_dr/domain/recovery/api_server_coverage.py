@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from etcd_dr.domain.kubeadm.steps import VerifyKubernetes
 from etcd_dr.domain.nodes.discovery import hosts_of
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery import steps
@@ -40,9 +39,12 @@ _RESTART_HINT = hint(
 )
 
 
-def with_api_server_coverage(plan: Plan, assessment: Assessment) -> Plan:
-    """Add the effects on separate API servers, and the warnings and tasks for those that the plan does not control."""
-    if plan.expected is None or assessment.is_talos:
+def with_api_server_coverage(plan: Plan, assessment: Assessment, *, is_stacked: bool = False) -> Plan:
+    """Add the effects on separate API servers, and the warnings and tasks for those that the plan does not control.
+
+    `is_stacked` is true if each API server uses only the etcd member on its own node.
+    """
+    if plan.expected is None:
         return plan
     fenced = {step.node for step in plan.steps if isinstance(step, steps.FenceWriters)}
     effects = [
@@ -50,8 +52,8 @@ def with_api_server_coverage(plan: Plan, assessment: Assessment) -> Plan:
         for node in assessment.kubernetes.separate_nodes
         if node.node in fenced
     ]
-    reasons = dict(_find_uncontrolled(assessment, fenced, replaced=plan.new_machines.values()))
-    has_check = any(isinstance(step, VerifyKubernetes) for step in plan.steps)
+    reasons = dict(_find_uncontrolled(assessment, fenced, replaced=plan.new_machines.values(), is_stacked=is_stacked))
+    has_check = any(step.checks_kubernetes for step in plan.steps)
     is_unverified = assessment.kubernetes.has_data and not has_check
 
     warnings = []
@@ -71,7 +73,7 @@ def with_api_server_coverage(plan: Plan, assessment: Assessment) -> Plan:
         )
         task = f"Restart {API_SERVER}, kube-controller-manager and kube-scheduler on {names} now."
         tasks.append(hint(task, *causes, _RESTART_HINT))
-    elif is_unverified and any(map(_has_api_server, _all_nodes(assessment))):
+    elif is_unverified and any(map(has_api_server, _all_nodes(assessment))):
         gap = f"etcd-dr verifies Kubernetes only if {API_SERVER} is a static pod"
     elif is_unverified:
         gap = "no API server was found"
@@ -101,17 +103,15 @@ def _all_nodes(assessment: Assessment) -> list[NodeInspection]:
     return [*filter(None, (m.inspection for m in assessment.members)), *assessment.kubernetes.separate_nodes]
 
 
-def _has_api_server(node: NodeInspection | None) -> bool:
+def has_api_server(node: NodeInspection | None) -> bool:
     return node is not None and node.node_state.value is not None and API_SERVER in node.node_state.value.writers
 
 
 def _find_uncontrolled(
-    assessment: Assessment, fenced: Collection[str], *, replaced: Collection[str]
+    assessment: Assessment, fenced: Collection[str], *, replaced: Collection[str], is_stacked: bool
 ) -> Iterator[tuple[str, str]]:
     """Yield the name of each machine whose API server may keep running, and the reason."""
     layout = assessment.kubernetes
-    has_etcd_pods = get_platform(assessment.platform).has_kubelet
-    is_stacked = has_etcd_pods and any(m.needs_kubeadm or _has_api_server(m.inspection) for m in assessment.members)
     remaining = list(layout.registered)
 
     for node in layout.separate_nodes:
@@ -124,10 +124,10 @@ def _find_uncontrolled(
         own = [server for server in layout.registered if server.is_on(_member_hosts(member))]
         remaining = [server for server in remaining if server not in own]
         is_gone = member.verdict is MemberVerdict.SAID_LOST or member.name in replaced or member.is_new_machine
-        # In kubeadm's stacked layout, the API server of an excluded member cannot reach the new cluster.
-        if is_gone or is_stacked or (member.node in fenced and _has_api_server(member.inspection)):
+        # In a stacked layout, the API server of an excluded member cannot reach the new cluster.
+        if is_gone or is_stacked or (member.node in fenced and has_api_server(member.inspection)):
             continue
-        if own or _has_api_server(member.inspection):
+        if own or has_api_server(member.inspection):
             yield own[0].label if own else member.node, _describe_obstacle(member.inspection)
 
     for server in remaining:

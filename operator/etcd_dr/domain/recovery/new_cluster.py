@@ -28,9 +28,6 @@ from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import compute_cluster_id, compute_member_id, format_etcd_id, outgrows_default_quota
 from etcd_dr.domain.health.report import quota_bytes
-from etcd_dr.domain.kubeadm import machine_plan as kubeadm_steps
-from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
-from etcd_dr.domain.kubeadm.steps import PrepareMachine, RestartKubelet, StartKubelet, UpdateEndpoint
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.nodes.disk_space import restored_size_bytes
 from etcd_dr.domain.nodes.platforms import get_platform
@@ -51,10 +48,8 @@ from etcd_dr.domain.recovery.plan import (
     ExpectedMember,
     NewMember,
     SourceChoice,
-    api_server_nodes,
 )
-from etcd_dr.domain.recovery.step_list import KUBELET_BACKOFF_REASON, StepList
-from etcd_dr.domain.recovery.steps import RemoveAddresses
+from etcd_dr.domain.recovery.step_list import StepList
 from etcd_dr.domain.recovery.workload_plan import protection_fields
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.domain.text import format_timestamp
@@ -74,7 +69,7 @@ class NewMembers:
     `excluded` maps the name of each excluded member to the reason for its exclusion. `replaced` are the excluded
     members that have a replacement.
 
-    A blank kubeadm machine is one of the initial `members` only if there is no other node. It is then the `founder`.
+    A blank machine is one of the initial `members` only if there is no other node. It is then the `founder`.
     The other blank machines are `joiners`, which join after the cluster has started.
     """
 
@@ -137,11 +132,17 @@ def choose_new_members(assessment: Assessment) -> NewMembers:
         obstacle = _find_obstacle(assessment, members)
     else:
         obstacle = combine_problems(f"{name}: {reason}" for name, reason in excluded.items())
-        if assessment.platform not in ("local", "pods"):
-            flags = " ".join(f"--new-node {shlex.quote(name)}=ADDRESS" for name in excluded)
-            obstacle = hint(obstacle, f"If the machines are lost, specify a blank machine for each member: `{flags}`")
     replaced = frozenset(pair_machines(assessment).values())
     return NewMembers(tuple(members), excluded, Preconditions(obstacle), founder, tuple(blank), replaced)
+
+
+def suggest_new_machines(membership: NewMembers) -> NewMembers:
+    """If every member is excluded, add advice about `--new-node` to the obstacle."""
+    if membership.members or not membership.excluded:
+        return membership
+    flags = " ".join(f"--new-node {shlex.quote(name)}=ADDRESS" for name in membership.excluded)
+    advice = f"If the machines are lost, specify a blank machine for each member: `{flags}`"
+    return replace(membership, preconditions=Preconditions(hint(membership.preconditions.obstacle, advice)))
 
 
 def _configure_nodes_hint(assessment: Assessment) -> str:
@@ -203,7 +204,8 @@ class NewClusterSpec:
     """The parameters for planning a new cluster.
 
     `survivor` is None if the source is a snapshot. `replaced_cluster_id` is set if the old cluster is still serving
-    requests. The user must complete `manual_steps` before anything is stopped.
+    requests. The user must complete `manual_steps` before anything is stopped. The nodes in `late_nodes` can receive
+    data only after etcd has been stopped.
     """
 
     source: SourceChoice
@@ -223,55 +225,55 @@ class NewClusterSpec:
     control_plane_endpoint: str = ""
     reverts_workloads: bool = False
     is_exact: bool = False
+    late_nodes: frozenset[str] = frozenset()
 
 
 def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
-    """Add the steps that create a new cluster to `plan`.
+    """Add the steps that create a new cluster. A platform with additional steps combines the same parts."""
+    prepare_source(plan, spec)
+    prepare_new_data(plan, spec)
+    stop_old_cluster(plan, spec)
+    install_new_data(plan, spec)
+    start_members(plan, spec.membership.nodes)
+    verify_new_cluster(plan, spec)
+    start_clients(plan, spec)
+    plan.take_snapshot(why=FIRST_SNAPSHOT_REASON)
 
-    1. Fetch and verify the source data, and wait for any manual steps.
-    2. Upload the source, protect the workloads, and stage the new data directories.
-    3. Stop the clients and etcd.
-    4. Replace the data and start the members.
-    5. Disarm inherited alarms and verify the cluster.
-    6. Start the clients and take a snapshot. The clients on all nodes are started before any lengthy readiness check.
-    7. Let any blank kubeadm machines join. The snapshot is then taken last, so that it lists all members.
-    """
+
+def prepare_source(plan: StepList, spec: NewClusterSpec) -> None:
+    """Add the preflight step, and fetch the source data if it can be read while the old cluster runs."""
     assessment = plan.assessment
-    members = spec.membership.members
     nodes = spec.membership.nodes
-    survivor = spec.survivor
-    is_deleted_but_open = survivor is not None and survivor.data is not None and survivor.data.is_lost_on_exit
-    is_stopped = survivor is not None and not _can_stream(assessment, survivor) and not is_deleted_but_open
-    early = [member for member in members if not is_stopped and _can_stage_early(assessment, member.node)]
-    late = [member for member in members if member not in early]
-
-    # 1. Prepare the source.
     plan.add(
         steps.Preflight,
         etcdutl_minor=spec.etcdutl_minor,
         local_bytes_needed=_required_local_bytes(assessment, spec),
         node_bytes_needed=dict.fromkeys(nodes, restored_size_bytes(spec.source.plain_size_bytes or 0)),
     )
-    if not is_stopped:
+    if not _is_fetched_after_stop(assessment, spec):
         add_fetch_step(plan, spec)
-    _check_blank_machines(plan, spec)
-    if spec.membership.founder is not None:
-        _start_on_blank_machine(plan, spec)
-        return
+
+
+def prepare_new_data(plan: StepList, spec: NewClusterSpec) -> None:
+    """Add the manual steps, and build and stage the data directories that can be prepared before etcd is stopped."""
     for instruction in spec.manual_steps:  # These come after the fetch, because they may stop the survivor.
         plan.add(steps.ManualStep, instruction=instruction)
-
-    # 2. Stage the new data.
-    if not is_stopped:
-        _upload_source(plan, early)
+    if not _is_fetched_after_stop(plan.assessment, spec):
+        members = spec.membership.members
+        early = [member for member in members if member.node not in spec.late_nodes]
+        upload_source(plan, early)
         plan.add(steps.CheckNewWrites, endpoints=[member.endpoint for member in members])
         add_safety_snapshot(plan, spec)
         add_protection_step(plan, spec)
         plan.start_phase()
         add_build_steps(plan, spec)
-        _stage_data(plan, early)
+        stage_data(plan, early)
 
-    # 3. Stop the clients and etcd.
+
+def stop_old_cluster(plan: StepList, spec: NewClusterSpec) -> None:
+    """Add the steps that stop the clients, and then etcd."""
+    assessment = plan.assessment
+    nodes = spec.membership.nodes
     plan.start_phase()
     writers = writers_by_node(assessment, spec.membership)
     for node, names in writers.items():
@@ -287,37 +289,39 @@ def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
         plan.add_on_nodes(
             steps.StopEtcd, group, why="members of the old cluster must not run at the same time as the new cluster"
         )
-    plan.add_on_nodes(RestartKubelet, api_server_nodes(assessment, writers), why=KUBELET_BACKOFF_REASON)
-    if is_stopped:
+
+
+def install_new_data(plan: StepList, spec: NewClusterSpec) -> None:
+    """Add the steps that stage the remaining data directories, replace the old ones, and restore missing files."""
+    members = spec.membership.members
+    late = [member for member in members if member.node in spec.late_nodes]
+    if _is_fetched_after_stop(plan.assessment, spec):
+        late = list(members)
         add_fetch_step(plan, spec)
         plan.start_phase()
         add_build_steps(plan, spec)
-    _upload_source(plan, late)
-    _stage_data(plan, late)
+    upload_source(plan, late)
+    stage_data(plan, late)
 
-    # 4. Replace the data and start the members.
-    plan.add_on_nodes(steps.SetDataAside, nodes)
+    plan.add_on_nodes(steps.SetDataAside, spec.membership.nodes)
     plan.start_phase()
     for member in members:
         plan.add(steps.PlaceData, node=member.node, member=member.name)
     _restore_companions(plan, spec)
-    _start_members(plan, nodes)
-    _verify(plan, spec)
-    _start_clients(plan, spec)
 
 
-def _can_stage_early(assessment: Assessment, node: str) -> bool:
-    """Return False for a pod whose volume can be created or mounted only after the pod has been stopped."""
-    report = next(member.node_state.value for member in assessment.members if member.node == node)
-    return report is None or report.pods is None or report.disk is not None
+def _is_fetched_after_stop(assessment: Assessment, spec: NewClusterSpec) -> bool:
+    survivor = spec.survivor
+    is_deleted_but_open = survivor is not None and survivor.data is not None and survivor.data.is_lost_on_exit
+    return survivor is not None and not _can_stream(assessment, survivor) and not is_deleted_but_open
 
 
-def _upload_source(plan: StepList, members: Sequence[NewMember]) -> None:
+def upload_source(plan: StepList, members: Sequence[NewMember]) -> None:
     if not get_platform(plan.assessment.platform).uses_local_files:
         plan.add_on_nodes(steps.UploadSource, [member.node for member in members])
 
 
-def _stage_data(plan: StepList, members: Sequence[NewMember]) -> None:
+def stage_data(plan: StepList, members: Sequence[NewMember]) -> None:
     plan.start_phase()
     for member in members:
         plan.add(steps.StageData, node=member.node, member=member.name)
@@ -344,49 +348,6 @@ def add_protection_step(plan: StepList, spec: NewClusterSpec) -> None:
         plan.add(steps.ProtectWorkloads, **protection_fields(plan.assessment, nodes, is_exact=spec.is_exact))
 
 
-def _check_blank_machines(plan: StepList, spec: NewClusterSpec) -> None:
-    membership = spec.membership
-    founder = membership.founder
-    kubeadm_steps.check_machines(
-        plan,
-        [founder, *membership.joiners] if founder else membership.joiners,
-        survivors=[] if founder else [m for m in plan.assessment.members if m.node in membership.nodes],
-        donor="" if founder else next(iter(api_server_nodes(plan.assessment, membership.nodes)), membership.nodes[0]),
-        endpoint=spec.control_plane_endpoint,
-        files_snapshot_id=spec.files_snapshot_id,
-        etcd_version=spec.source.etcd_version,
-    )
-
-
-def _start_on_blank_machine(plan: StepList, spec: NewClusterSpec) -> None:
-    """Add the remaining steps if no node has survived. Nothing has to be stopped or moved aside."""
-    [member] = spec.membership.members
-    add_protection_step(plan, spec)
-    plan.add_on_nodes(PrepareMachine, [member.node])
-    add_build_steps(plan, spec)
-    _upload_source(plan, [member])
-    _stage_data(plan, [member])
-    plan.add_on_nodes(steps.PlaceData, [member.node], member=member.name)
-    plan.add_on_nodes(StartKubelet, [member.node])
-    plan.add_on_nodes(steps.StartEtcd, [member.node], why="the cluster starts with a single member")
-    _verify(plan, spec)
-    plan.add(steps.AcceptClusterId, cluster_id=spec.expected.cluster_id)
-    kubeadm_steps.init_control_plane(plan, member.node)
-    _join_and_finish(plan, spec, [member.node])
-
-
-def _join_and_finish(plan: StepList, spec: NewClusterSpec, api_nodes: Sequence[str]) -> None:
-    joiners = spec.membership.joiners
-    if joiners:
-        kubeadm_steps.join_machines(plan, joiners, overlaps=True)
-        endpoints = [member.endpoint for member in spec.membership.members]
-        endpoints += [machine.launch.client_urls[0] for machine in joiners if machine.launch is not None]
-        _await_cluster(plan, spec, endpoints)
-        plan.add(steps.VerifyJoinedMembers, endpoints=endpoints, lowest_revision=spec.lowest_revision)
-    plan.verify_kubernetes([*api_nodes, *(machine.node for machine in joiners)], in_parallel=bool(joiners))
-    plan.take_snapshot(in_parallel=True, why=FIRST_SNAPSHOT_REASON)
-
-
 def _required_local_bytes(assessment: Assessment, spec: NewClusterSpec) -> int:
     source_bytes = spec.source.plain_size_bytes or 0
     member_count = len(spec.membership.members)
@@ -406,32 +367,15 @@ def _restore_companions(plan: StepList, spec: NewClusterSpec) -> None:
             plan.add(steps.RestoreCompanions, node=node, paths=paths)
         if files := replaced.get(node):
             plan.add(steps.ReplaceFiles, node=node, files=files, snapshot_id=spec.missing_companions.snapshot_id)
-    for node in spec.membership.nodes:
-        if KUBELET_KUBECONFIG in replaced.get(node, ()):
-            plan.add(steps.ManualStep, node=node, instruction=RENEW_KUBELET_HINT)
 
 
-def _start_members(plan: StepList, nodes: Sequence[str]) -> None:
-    """Add the steps that start the members of the new cluster.
-
-    Members normally start in parallel, but static pods start one at a time. kubeadm sets `--initial-corrupt-check`, so
-    each member fetches its peers' hashes before serving requests. Starting them together would make them block on each
-    other for 7 s (getPeerHashKVs in server/etcdserver/corrupt.go).
-    """
-    if get_platform(plan.assessment.platform).has_kubelet:
-        for node in nodes:
-            why = (
-                "members start one at a time. If they started together, each would wait 7 s for the others in "
-                "etcd's initial corruption check"
-            )
-            plan.add_on_nodes(steps.StartEtcd, [node], why=why)
-    else:
-        plan.add_on_nodes(
-            steps.StartEtcd, nodes, why="all members start together, because a single member cannot form a quorum"
-        )
+def start_members(plan: StepList, nodes: Sequence[str]) -> None:
+    plan.add_on_nodes(
+        steps.StartEtcd, nodes, why="all members start together, because a single member cannot form a quorum"
+    )
 
 
-def _await_cluster(plan: StepList, spec: NewClusterSpec, endpoints: Sequence[str]) -> None:
+def await_new_cluster(plan: StepList, spec: NewClusterSpec, endpoints: Sequence[str]) -> None:
     plan.add(
         steps.AwaitCluster,
         endpoints=endpoints,
@@ -441,35 +385,21 @@ def _await_cluster(plan: StepList, spec: NewClusterSpec, endpoints: Sequence[str
     )
 
 
-def _verify(plan: StepList, spec: NewClusterSpec) -> None:
+def verify_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
     members = spec.membership.members
-    _await_cluster(plan, spec, [member.endpoint for member in members])
+    await_new_cluster(plan, spec, [member.endpoint for member in members])
     add_alarm_steps(plan, spec)
     plan.verify(members, lowest_revision=spec.lowest_revision)
     if spec.stale_address_keys:
-        plan.add(RemoveAddresses, keys=spec.stale_address_keys, endpoint=members[0].endpoint)
+        plan.add(steps.RemoveAddresses, keys=spec.stale_address_keys, endpoint=members[0].endpoint)
 
 
-def _start_clients(plan: StepList, spec: NewClusterSpec) -> None:
-    writers = writers_by_node(plan.assessment, spec.membership)
-    nodes = api_server_nodes(plan.assessment, writers)
-    if not spec.control_plane_endpoint:  # The test pod cannot run while the kubelet has the old endpoint.
-        plan.start_first_api_server(nodes)
+def start_clients(plan: StepList, spec: NewClusterSpec) -> None:
+    """Add a phase that starts the clients on all nodes, and registers the new cluster ID."""
     plan.start_phase()
-    for node, names in writers.items():
+    for node, names in writers_by_node(plan.assessment, spec.membership).items():
         plan.add(steps.LiftFence, node=node, title=f"start {' and '.join(names)} on {node}")
     plan.add(steps.AcceptClusterId, in_parallel=True, cluster_id=spec.expected.cluster_id)
-    plan.await_api_servers(nodes)
-    if not spec.membership.joiners:
-        plan.take_snapshot(in_parallel=bool(nodes), why=FIRST_SNAPSHOT_REASON)
-        plan.restart_kubelets(nodes)
-        plan.verify_kubernetes(nodes)
-        return
-    if spec.control_plane_endpoint:
-        plan.add(UpdateEndpoint, nodes=nodes)
-    plan.restart_kubelets(nodes)
-    kubeadm_steps.delete_lost_nodes(plan)
-    _join_and_finish(plan, spec, nodes)
 
 
 def _can_stream(assessment: Assessment, survivor: MemberAssessment) -> bool:

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
+from etcd_dr.domain.recovery.assessment_rules import format_command
 from etcd_dr.domain.recovery.candidate import (
     NO_PRECONDITIONS,
     Ambiguity,
@@ -51,14 +52,14 @@ from etcd_dr.domain.recovery.losses import (
     restore_loss_after_data_loss,
     with_missing_data,
 )
-from etcd_dr.domain.recovery.new_cluster import quota_increase_steps
-from etcd_dr.domain.recovery.new_machines import new_identity_warning
+from etcd_dr.domain.recovery.new_cluster_rules import NewClusterRules
+from etcd_dr.domain.recovery.past_failures import find_repeated_failure
+from etcd_dr.domain.recovery.planning_rules import planning_rules
 from etcd_dr.domain.recovery.situation import RecoverySituation
 from etcd_dr.domain.recovery.source_choice import (
     SnapshotChoice,
     SurvivorChoice,
     choose_snapshot,
-    choose_survivor,
     describe_unreadable_stores,
     format_restore_point_flags,
     is_foreign,
@@ -67,14 +68,11 @@ from etcd_dr.domain.recovery.source_choice import (
 )
 from etcd_dr.domain.recovery.versions import (
     VersionCompatibility,
-    check_version_compatibility,
-    server_version,
+    check_restore_tools,
 )
-from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.revision_bump import revision_of, revisions_per_second
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.talos import methods as talos
 from etcd_dr.domain.text import format_count, format_timestamp
 from etcd_dr.hints import ShellCommand, hint
 
@@ -133,10 +131,7 @@ def build_new_cluster_candidates(situation: RecoverySituation) -> NewClusterCand
             has_quorum=assessment.has_quorum,
         )
 
-    if assessment.is_talos:
-        survivors = talos.choose_survivor(assessment, options)
-    else:
-        survivors = choose_survivor(assessment, options)
+    survivors = _rules(situation).choose_survivor(situation)
     restore = _restore_candidate(situation, choice, survivors)
     is_survivor_newer = _is_survivor_newer(assessment, survivors.survivor, choice)
     if (ambiguity := _find_ambiguity(situation, restore, choice)) is not None:
@@ -150,6 +145,29 @@ def build_new_cluster_candidates(situation: RecoverySituation) -> NewClusterCand
         is_survivor_newer=is_survivor_newer,
         has_unreadable_data=bool(survivors.unreadable_members),
     )
+
+
+def _rules(situation: RecoverySituation) -> NewClusterRules:
+    return planning_rules(situation.assessment.platform).new_cluster
+
+
+def _check_preconditions(
+    situation: RecoverySituation, compatibility: VersionCompatibility, *, source_bytes: int
+) -> Preconditions:
+    versions = compatibility.preconditions
+    if situation.assessment.server is not None:
+        return versions  # The distribution's own commands create the cluster.
+    tools = check_restore_tools(situation.tools, compatibility, must_bump=not situation.options.no_bump)
+    return _rules(situation).check_preconditions(situation, versions=versions, tools=tools, source_bytes=source_bytes)
+
+
+def _has_start_failed(situation: RecoverySituation) -> bool:
+    """Return whether the members could regain quorum in principle, but starting them has already failed."""
+    assessment = situation.assessment
+    if assessment.quorum is not QuorumStatus.MAY_RETURN or not situation.past_recoveries:
+        return False
+    start = planning_rules(assessment.platform).start_candidate(situation)
+    return bool(find_repeated_failure(start, assessment, situation.past_recoveries))
 
 
 def _find_ambiguity(situation: RecoverySituation, restore: Candidate, choice: SnapshotChoice) -> Ambiguity | None:
@@ -183,7 +201,7 @@ def _rebuild_candidate(
         stop_instructions = (
             hint(
                 f"Stop etcd on {member.node}:",
-                ShellCommand(assessment.format_command(stop_command, member)),
+                ShellCommand(format_command(assessment, stop_command, member)),
                 "Then create the plan again. This member may have newer data than any snapshot, but its data cannot "
                 "be read while etcd is running.",
             )
@@ -200,7 +218,7 @@ def _rebuild_candidate(
     loss = rebuild_loss(assessment, survivor, writes_missing_on(assessment, situation.snapshots, survivor))
     preconditions = old_cluster_preconditions + choice.preconditions
     regression = assessment.regression
-    if regression is None and situation.has_start_failed:
+    if regression is None and _has_start_failed(situation):
         preconditions = _confirm_rebuild(situation.options, survivor, because=_DISCARDS_AFTER_FAILED_START)
     if assessment.has_quorum and assessment.comparison.members and not assessment.access_problem:
         preconditions = _confirm_rebuild(situation.options, survivor, because=_DISCARDS_DIFFERING_CLUSTER)
@@ -240,18 +258,16 @@ def _candidate_from_member(
     reasons: tuple[str, ...],
     loss: Loss,
 ) -> Candidate:
+    rules = _rules(situation)
     warnings = (*describe_unreadable_stores(situation.catalog.value), *situation.assessment.comparison.problems)
     size = member.database_bytes or 0
-    preconditions = first + situation.check_preconditions(situation.rebuild_compatibility, source_bytes=size) + last
+    preconditions = first + _check_preconditions(situation, situation.rebuild_compatibility, source_bytes=size) + last
     revision = f"revision {member.revision}" if member.revision is not None else "revision not yet known"
 
     # Manual steps either remove the obstacle or prepare the nodes for the recovery.
-    if preconditions.obstacle or situation.assessment.is_talos:
-        manual_steps = preconditions.manual_steps
-    else:
-        manual_steps = quota_increase_steps(
-            situation.assessment, member, situation.new_membership.nodes, situation.quota_usage
-        )
+    manual_steps = (
+        preconditions.manual_steps if preconditions.obstacle else rules.rebuild_instructions(situation, member)
+    )
 
     return Candidate(
         **preconditions.candidate_fields(),
@@ -262,10 +278,10 @@ def _candidate_from_member(
         warnings=warnings,
         reasons=(*warnings, *reasons),
         loss=loss,
-        expected_seconds=situation.estimate_seconds(
-            source_seconds=size / situation.rates.snapshot_bytes_per_second, plain_bytes=size
+        expected_seconds=rules.estimate_seconds(
+            situation, source_seconds=size / situation.rates.snapshot_bytes_per_second, plain_bytes=size
         ),
-        effects=situation.effects,
+        effects=rules.describe_effects(situation),
     )
 
 
@@ -302,12 +318,13 @@ def _diverged_rebuild_candidates(situation: RecoverySituation) -> Iterator[Candi
 def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, survivors: SurvivorChoice) -> Candidate:
     assessment = situation.assessment
     options = situation.options
+    rules = _rules(situation)
     snapshot = choice.snapshot
     is_rollback = isinstance(options.selector, AtTime | AtRevision) or options.match_snapshot_version
     old_cluster_preconditions = _check_old_cluster(
         assessment, allow_data_loss=options.allow_data_loss, is_rollback=is_rollback
     )
-    if situation.has_start_failed and old_cluster_preconditions.obstacle:
+    if _has_start_failed(situation) and old_cluster_preconditions.obstacle:
         confirmation = Preconditions.require_flags("--allow-data-loss", _DISCARDS_AFTER_FAILED_START)
         old_cluster_preconditions = NO_PRECONDITIONS if options.allow_data_loss else confirmation
     if snapshot is None:
@@ -320,18 +337,14 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
     database = snapshot.manifest.database
     restore_point = choice.restore_point if choice.restore_point is not None and choice.restore_point.changes else None
     size_bytes = database.size_bytes + (restore_point.size_bytes if restore_point else 0)
-    compatibility = check_version_compatibility(
-        assessment, situation.new_membership, snapshot, allow_other_minor=options.allow_version_mismatch
-    )
-    if options.match_snapshot_version and get_platform(assessment.platform).has_kubelet:
-        compatibility = VersionCompatibility(server_version(snapshot.manifest) or compatibility.server)
+    compatibility = rules.check_snapshot_version(situation, snapshot)
     fetch_seconds = situation.rates.fetch_seconds(
         stored_bytes=snapshot.summary.stored_size_bytes, plain_bytes=size_bytes
     )
     preconditions = (
         old_cluster_preconditions
         + choice.preconditions
-        + situation.check_preconditions(compatibility, source_bytes=size_bytes)
+        + _check_preconditions(situation, compatibility, source_bytes=size_bytes)
     )
     selector_flags = format_restore_point_flags(options.selector, str(snapshot.id), restore_point)
     later = writes_after_restore_point(
@@ -349,13 +362,7 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
             f"{changes}"
         )
 
-    identity_warnings = []
-    if (founder := situation.new_membership.founder) is not None:
-        identity_warnings = [
-            new_identity_warning(
-                find_files_snapshot(snapshot, situation.snapshots_around(snapshot.summary.id)), founder.node
-            )
-        ]
+    platform_warnings = rules.restore_warnings(situation, snapshot)
     manual_steps = preconditions.manual_steps
     # Do not suggest a manual restore if the old cluster may still have newer data.
     if situation.new_membership.preconditions.manual_steps and old_cluster_preconditions == NO_PRECONDITIONS:
@@ -370,12 +377,12 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
         switches=options.enabled_flags,
         moment=restore_point,
         summary=summary,
-        warnings=_flatten_nonempty(identity_warnings, choice.warnings, choice.selection_warnings),
+        warnings=_flatten_nonempty(platform_warnings, choice.warnings, choice.selection_warnings),
         selection_warnings=choice.selection_warnings,
         reasons=_flatten_nonempty(
-            identity_warnings,
+            platform_warnings,
             choice.warnings,
-            _unmounted_disk_warnings(assessment),
+            rules.restore_notes(assessment),
             choice.reasons,
             _compare_with_store(assessment, survivors.survivor, choice),
             unreadable_member_notes(survivors),
@@ -384,10 +391,10 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
             situation.new_membership.exclusion_notes,
         ),
         loss=with_diverged_data(_restore_loss(situation, choice, snapshot, later), assessment),
-        expected_seconds=situation.estimate_seconds(
-            source_seconds=fetch_seconds, plain_bytes=size_bytes, keys=database.live_keys
+        expected_seconds=rules.estimate_seconds(
+            situation, source_seconds=fetch_seconds, plain_bytes=size_bytes, keys=database.live_keys
         ),
-        effects=situation.effects,
+        effects=rules.describe_effects(situation),
     )
 
 
@@ -407,15 +414,6 @@ def _restore_loss(situation: RecoverySituation, choice: SnapshotChoice, snapshot
             assessment, later, at=choice.restore_point.at, segment_interval=choice.log_result.segment_interval
         )
     return loss if regression is None else with_missing_data(loss, regression)
-
-
-def _unmounted_disk_warnings(assessment: Assessment) -> Iterator[str]:
-    empty = [m.node for m in assessment.members if m.is_empty and not m.is_new_machine]
-    if empty and not assessment.is_talos:
-        yield (
-            f"check that the data disk is mounted on {', '.join(empty)}. If it is not, mount the disk instead of "
-            "restoring a snapshot. A restore would lose data"
-        )
 
 
 def _discard_warning(assessment: Assessment, *, is_rollback: bool = False) -> str:

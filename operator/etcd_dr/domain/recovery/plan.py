@@ -19,7 +19,6 @@ from pydantic import AwareDatetime, Field
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
-from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery import steps
@@ -339,5 +338,5 @@ def api_server_nodes(assessment: Assessment, nodes: Iterable[str]) -> tuple[str,
 
 def _has_api_server_pod(assessment: Assessment, node: NodeReport) -> bool:
     server = node.api_server
-    is_static_pod = server.is_static_pod if server is not None else get_platform(assessment.platform).has_kubelet
+    is_static_pod = server.is_static_pod if server is not None else assessment.platform == "static-pod"
     return is_static_pod and API_SERVER in node.writers

@@ -7,8 +7,7 @@
 - A surviving member is preferred over a snapshot, unless the snapshot is newer. Creating a new cluster is not
   recommended while a member's data is unreadable, because that data may be the newest.
 - A method that has already failed in the same situation is not recommended (`domain/recovery/past_failures.py`).
-- Reattaching the volumes of deleted PVCs takes precedence over all other methods (`domain/pods/volumes.py`).
-- Only the node operations are platform-specific.
+- A platform provides the node operations, and can add methods of its own (`planning_rules.py`).
 """
 
 from __future__ import annotations
@@ -17,10 +16,6 @@ from collections.abc import Iterator, Sequence
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.kubeadm.machine_plan import with_webhook_steps
-from etcd_dr.domain.kubeadm.steps import UpdateEndpoint
-from etcd_dr.domain.pods.volumes import VolumeReservation, unsupported_reserve_candidate
-from etcd_dr.domain.recovery.api_server_coverage import with_api_server_coverage
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, QuorumStatus, StoreOwnership
 from etcd_dr.domain.recovery.candidate import (
     NO_MISSING_COMPANIONS,
@@ -34,42 +29,32 @@ from etcd_dr.domain.recovery.follow_up import follow_up_tasks
 from etcd_dr.domain.recovery.histories import (
     blocking_diverged_members,
     describe_histories,
-    diverged_members,
     existing_cluster_loss,
 )
 from etcd_dr.domain.recovery.losses import describe_loss
 from etcd_dr.domain.recovery.method_order import sort_candidates
-from etcd_dr.domain.recovery.new_cluster import NewClusterSpec, expected_cluster, plan_new_cluster
+from etcd_dr.domain.recovery.new_cluster import NewClusterSpec
 from etcd_dr.domain.recovery.new_cluster_candidates import NewClusterCandidates, build_new_cluster_candidates
 from etcd_dr.domain.recovery.new_machines import new_machine_obstacle, pair_machines
 from etcd_dr.domain.recovery.past_failures import find_repeated_failure
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin, extract_plan_facts
-from etcd_dr.domain.recovery.regressions import snapshots_for_cluster
+from etcd_dr.domain.recovery.planning_rules import planning_rules
 from etcd_dr.domain.recovery.replacement import (
     is_stray_member,
-    plan_replacement,
     replaced_members,
-    replacement_candidates,
 )
 from etcd_dr.domain.recovery.situation import RecoverySituation
 from etcd_dr.domain.recovery.source_choice import snapshot_source, survivor_source
-from etcd_dr.domain.recovery.start_and_repair import (
-    no_action_candidate,
-    plan_start_or_repair,
-    repair_candidates,
-    start_candidate,
+from etcd_dr.domain.recovery.steps import (
+    FenceWriters,
+    PlanStep,
+    PreflightStep,
+    ReplaceFiles,
+    RestoreCompanions,
 )
-from etcd_dr.domain.recovery.step_list import StepList
-from etcd_dr.domain.recovery.steps import FenceWriters, ReplaceFiles, RestoreCompanions, StartEtcd
-from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
-from etcd_dr.domain.snapshots.manifest import StoredHashKv
 from etcd_dr.domain.snapshots.mass_deletion import has_only_plain_keys
 from etcd_dr.domain.snapshots.revision_bump import bump_for
-from etcd_dr.domain.snapshots.verification import VerificationLevel
-from etcd_dr.domain.talos import methods as talos
-from etcd_dr.domain.talos import new_machines as talos_machines
-from etcd_dr.domain.talos.steps import TalosPreflight
 from etcd_dr.errors import NothingPossible, UsageError
 from etcd_dr.hints import ShellCommand, combine_problems, hint, problem_advice, problem_summary
 
@@ -87,38 +72,20 @@ def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:
     """
     assessment = situation.assessment
     options = situation.options
-    rates = situation.rates
+    rules = planning_rules(assessment.platform)
     new_cluster = build_new_cluster_candidates(situation)
-    if assessment.is_talos:
-        candidates = list(talos.existing_cluster_candidates(assessment, options))
-    else:
-        candidates = [
-            no_action_candidate(assessment),
-            start_candidate(assessment, rates),
-            *repair_candidates(assessment, rates),
-            *replacement_candidates(assessment, rates, options),
-        ]
+    candidates = rules.existing_cluster_candidates(situation)
     candidates += [new_cluster.rebuild, *new_cluster.diverged_rebuilds, new_cluster.restore]
 
     candidates = [_block_if_uncertain(candidate, assessment) for candidate in candidates]
     candidates = [_block_if_wrong_store(candidate, assessment.store_ownership, options) for candidate in candidates]
 
-    volumes = VolumeReservation.of(situation)
-    if volumes is not None:
-        candidates = [volumes.annotate_candidate(candidate) for candidate in candidates]
     recommended = _recommend(assessment, candidates, new_cluster)
-    reserve = volumes.build_candidate() if volumes is not None else unsupported_reserve_candidate(situation)
-    if volumes is not None and recommended is not None and volumes.takes_precedence_over(recommended):
-        recommended = None
-    if reserve is not None:
-        candidates = [reserve, *candidates]
-        if reserve.is_ready:
-            recommended = reserve
+    candidates, recommended = rules.revise_proposal(situation, candidates, recommended)
     marked = [_with_recommendation(c, situation, is_recommended=c is recommended) for c in candidates]
     marked = [_with_store_warning(candidate, assessment.store_ownership) for candidate in marked]
     marked = [with_distribution_steps(candidate, assessment) for candidate in marked]
-    if assessment.is_talos:
-        marked = [talos_machines.with_warnings(candidate, assessment) for candidate in marked]
+    marked = [rules.with_warnings(candidate, assessment) for candidate in marked]
     return sort_candidates((_with_total_loss(candidate, assessment) for candidate in marked), situation)
 
 
@@ -181,8 +148,6 @@ def _with_total_loss(candidate: Candidate, assessment: Assessment) -> Candidate:
 def _recommend(
     assessment: Assessment, candidates: Sequence[Candidate], new_cluster: NewClusterCandidates
 ) -> Candidate | None:
-    if assessment.is_talos and (assessment.data_conflict or assessment.split_brain_problem):
-        return None
     ready = [c for c in candidates if c.is_ready]
     match assessment.quorum:
         case QuorumStatus.HELD:
@@ -427,33 +392,22 @@ def build_plan(
     has_external_backups = any(s.summary.external_file is not None for s in situation.snapshots)
     is_store_foreign = assessment.store_ownership.is_foreign
     can_save = not has_external_backups and not is_store_foreign
-    steps = StepList(assessment, takes_snapshots=can_save and (new_cluster is not None or is_store_available))
-    volumes = VolumeReservation.of(situation)
-    reserved = volumes if candidate.way is RecoveryMethod.RESERVE else None
-    if reserved is not None:
-        reserved.add_steps(steps)
-    elif assessment.server is not None and requires_node_changes(candidate):
+    rules = planning_rules(assessment.platform)
+    steps = rules.step_list(assessment, takes_snapshots=can_save and (new_cluster is not None or is_store_available))
+    if assessment.server is not None and requires_node_changes(candidate):
         steps.add_manual_steps(candidate.manual_steps)
-    elif new_cluster is not None and assessment.is_talos:
-        talos.plan_new_cluster(steps, new_cluster)
     elif new_cluster is not None:
-        plan_new_cluster(steps, new_cluster)
-    elif assessment.is_talos:
-        talos.plan_existing_cluster(steps, candidate)
-    elif candidate.way is RecoveryMethod.REPLACE:
-        plan_replacement(steps, candidate, lost_files, endpoint=situation.options.control_plane_endpoint)
+        rules.plan_new_cluster(steps, situation, new_cluster)
     else:
-        plan_start_or_repair(steps, candidate)
-    if volumes is not None:
-        volumes.abandon_unused_volumes(steps)
-    if situation.options.control_plane_endpoint and not any(isinstance(step, UpdateEndpoint) for step in steps):
+        rules.plan_existing_cluster(steps, situation, candidate, lost_files)
+    if situation.options.control_plane_endpoint and not any(step.changes_api_endpoint for step in steps):
         raise UsageError(
             "the plan does not set up any blank kubeadm machine, so it cannot change the endpoint",
             subject="--control-plane-endpoint",
             next_step="Remove --control-plane-endpoint, or specify the blank machines with --new-node NAME=ADDRESS.",
         )
     planned_nodes = {step.node for step in steps}
-    planned_nodes |= {node for step in steps if isinstance(step, TalosPreflight) for node in step.nodes}
+    planned_nodes |= {node for step in steps if isinstance(step, PreflightStep) for node in step.affected_nodes}
     new_machines = {node: lost for node, lost in pair_machines(assessment).items() if node in planned_nodes}
     plan = Plan(
         recovery_id=origin.recovery_id,
@@ -468,24 +422,21 @@ def build_plan(
             assessment, snapshot_id=candidate.target if candidate.way is RecoveryMethod.RESTORE else ""
         ),
         highest_revision_seen=assessment.highest_observed_revision,
-        snapshot_hash=_promised_snapshot_hash(situation, candidate),
+        snapshot_hash=rules.expected_snapshot_hash(situation, candidate),
         source=new_cluster.source if new_cluster else None,
         expected=new_cluster.expected if new_cluster else None,
-        steps=with_webhook_steps(steps) if situation.options.relax_webhooks else tuple(steps),
+        steps=tuple(steps),
         afterwards=(
-            *(reserved.follow_up_tasks() if reserved is not None else ()),
             *lost_files.manual_steps(_nodes_with_step(steps, RestoreCompanions)),
-            *_restart_and_cleanup_advice(steps, origin.recovery_id),
+            *_restart_advice(steps),
+            *rules.follow_up.cleanup_tasks(steps, origin.recovery_id),
             *_backup_advice(
                 has_external_backups=has_external_backups,
                 is_store_foreign=is_store_foreign,
                 is_manual=creates_cluster and new_cluster is None,
             ),
             *follow_up_tasks(
-                assessment,
-                new_cluster,
-                is_store_available=is_store_available,
-                new_machines=new_machines,
+                rules.follow_up, steps, new_cluster, is_store_available=is_store_available, new_machines=new_machines
             ),
         ),
         statements=dict(assessment.declarations),
@@ -494,27 +445,7 @@ def build_plan(
         ignored_checks=situation.options.ignored_checks,
         trusted_unsigned=tuple(str(s.id) for s in situation.snapshots if not s.signature.is_acceptable),
     )
-    return with_api_server_coverage(plan, assessment)
-
-
-def _promised_snapshot_hash(situation: RecoverySituation, candidate: Candidate) -> StoredHashKv | None:
-    """Return the hash of the newest snapshot if the members' data is expected to contain that snapshot.
-
-    Members that agree with each other can still be wrong, and a single survivor has no other member to compare with.
-    """
-    assessment = situation.assessment
-    if assessment.has_quorum or assessment.data_conflict or assessment.is_talos or assessment.cluster_id is None:
-        return None
-    if candidate.way is RecoveryMethod.REBUILD:
-        if assessment.member(candidate.target).verdict is MemberVerdict.FOREIGN:
-            return None
-    elif candidate.way not in (RecoveryMethod.START, RecoveryMethod.REPAIR) or diverged_members(assessment):
-        return None
-    catalog = situation.catalog.value
-    relevant = [s for s in situation.snapshots if catalog is not None and not catalog.timeline.is_irrelevant(s)]
-    snapshots = snapshots_for_cluster(relevant, [assessment.cluster_id])
-    consistency = snapshots[-1].newest_results.get(VerificationLevel.CONSISTENT) if snapshots else None
-    return snapshots[-1].manifest.database.hash_kv if consistency is not None and consistency.passed else None
+    return rules.finish_plan(plan, situation)
 
 
 def _backup_advice(*, has_external_backups: bool, is_store_foreign: bool, is_manual: bool) -> Iterator[str]:
@@ -533,27 +464,15 @@ def _backup_advice(*, has_external_backups: bool, is_store_foreign: bool, is_man
         yield hint("Take a snapshot of the new cluster:", ShellCommand("etcd-dr snapshot save"))
 
 
-def _nodes_with_step(steps: Sequence[Step], *kinds: type[Step]) -> frozenset[str]:
+def _nodes_with_step(steps: Sequence[PlanStep], *kinds: type[PlanStep]) -> frozenset[str]:
     return frozenset(step.node for step in steps if isinstance(step, kinds))
 
 
-def _restart_and_cleanup_advice(steps: StepList, recovery_id: str) -> Iterator[str]:
+def _restart_advice(steps: Sequence[PlanStep]) -> Iterator[str]:
     if nodes := sorted(_nodes_with_step(steps, ReplaceFiles) - _nodes_with_step(steps, FenceWriters)):
         yield (
             f"If kube-apiserver and kube-controller-manager run on {', '.join(nodes)}, restart them. They read "
             "the restored files only at startup."
-        )
-    # The drop-in for joining a cluster contains the complete command line, so it overrides later changes to the unit.
-    joined = sorted({step.node for step in steps if isinstance(step, StartEtcd) and step.joins})
-    if joined and steps.assessment.platform == "systemd":
-        yield (
-            hint(
-                f"After etcd has been stable for a few days, remove the systemd drop-in on {', '.join(joined)}:",
-                ShellCommand(f"rm /etc/systemd/system/*.d/zy-etcd-dr-join-{recovery_id}.conf"),
-                ShellCommand("systemctl daemon-reload"),
-                "The recovery adds the drop-in so that etcd can join the cluster. While the drop-in exists, changes to "
-                "the command line in the etcd unit have no effect.",
-            )
         )
 
 
@@ -581,16 +500,8 @@ def _define_new_cluster(
             )
         source = snapshot_source(snapshot, candidate.moment)
 
-    members = planned.members
-    if assessment.is_talos:
-        target, problem = talos.choose_bootstrap_member(assessment, planned, source.plain_size_bytes or 0)
-        if target is None:
-            raise NothingPossible(problem, subject=assessment.cluster)
-        members = (target,)
-        token = talos.CLUSTER_TOKEN
-
     highest = assessment.highest_observed_revision
-    # On Talos, a survivor's revision may be unknown. The bump then equals the target revision.
+    # A survivor's revision may be unknown. The bump then equals the target revision.
     revision = source.revision or 0
     bump = bump_for(revision, highest_seen=highest, snapshots=snapshots, until=assessment.assessed_at)
     # A restore of a cluster that has quorum takes a safety snapshot first.
@@ -598,7 +509,7 @@ def _define_new_cluster(
     return NewClusterSpec(
         source=source,
         membership=planned,
-        expected=expected_cluster(members, token),
+        expected=planning_rules(assessment.platform).new_cluster.predict_cluster(situation, source, token),
         bump_revision=0 if no_bump else bump,
         lowest_revision=revision if no_bump else max(revision, highest or 0),
         etcdutl_minor=situation.rebuild_compatibility.minor,

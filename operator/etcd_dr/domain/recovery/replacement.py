@@ -10,8 +10,6 @@
   members while a voter is disconnected (server/etcdserver/server.go, mayAddMember), so other failed voters are also
   removed and re-added later. etcd allows only one learner, so the user must first promote or remove any existing
   learner.
-- Clients on the other nodes keep running. The kube-apiserver on the affected node is stopped, because it uses only the
-  local etcd member. Otherwise, it would accept connections and hang, which would block the kubelet from starting etcd.
 """
 
 from __future__ import annotations
@@ -21,13 +19,11 @@ from collections.abc import Iterator, Sequence
 from etcd_dr.domain.cluster import format_etcd_id, quorum_size
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.kubeadm import machine_plan as kubeadm_steps
-from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
-from etcd_dr.domain.kubeadm.steps import UpdateEndpoint
 from etcd_dr.domain.nodes.disk_space import WAL_BYTES
 from etcd_dr.domain.nodes.platforms import get_platform, new_node_command
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
+from etcd_dr.domain.recovery.assessment_rules import format_command
 from etcd_dr.domain.recovery.candidate import (
     NO_PRECONDITIONS,
     Candidate,
@@ -41,7 +37,7 @@ from etcd_dr.domain.recovery.candidate import (
 )
 from etcd_dr.domain.recovery.histories import diverged_members, replacement_loss
 from etcd_dr.domain.recovery.losses import NO_LOSS
-from etcd_dr.domain.recovery.new_machines import JOIN_EFFECT, lost_members
+from etcd_dr.domain.recovery.new_machines import lost_members
 from etcd_dr.domain.recovery.plan import api_server_nodes
 from etcd_dr.domain.recovery.start_and_repair import await_members, initial_cluster_for_join
 from etcd_dr.domain.recovery.step_list import StepList
@@ -178,8 +174,6 @@ def is_stray_member(assessment: Assessment, member: MemberAssessment) -> bool:
 
 
 def _describe_effect(member: MemberAssessment, database_bytes: int) -> str:
-    if member.needs_kubeadm:
-        return JOIN_EFFECT
     has_no_data = member.verdict in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED)
     is_empty = has_no_data or (member.data is not None and member.data.is_empty)
     return (
@@ -201,7 +195,7 @@ def _manual_steps(assessment: Assessment, member: MemberAssessment) -> tuple[str
         (
             hint(
                 f"If {member.name} is permanently lost, remove it from the cluster:",
-                ShellCommand(assessment.format_command(remove, member)),
+                ShellCommand(format_command(assessment, remove, member)),
                 "To replace it with a blank machine instead, run:",
                 new_node_command(member.name),
             )
@@ -258,7 +252,7 @@ def _check_no_other_learner(assessment: Assessment, members: Sequence[MemberAsse
     )
     return Preconditions(
         f"{name} is already a learner, and etcd does not allow a second learner",
-        manual_steps=(assessment.format_command(manual_step, learner),),
+        manual_steps=(format_command(assessment, manual_step, learner),),
     )
 
 
@@ -330,7 +324,7 @@ def _node_obstacle(assessment: Assessment, member: MemberAssessment) -> str:
             f"Use the following steps only if {member.node} is a new machine.",
             _new_machine_hint(assessment, member),
         )
-    if member.needs_kubeadm and not _find_donor(assessment):
+    if member.needs_kubeadm and not find_donor(assessment):
         return "a blank machine needs the files of a healthy control-plane node, but no such node is accessible"
     if launch.problem:
         return f"cannot configure etcd on {member.node} to join the cluster: {launch.problem}"
@@ -347,7 +341,8 @@ def _node_obstacle(assessment: Assessment, member: MemberAssessment) -> str:
     )
 
 
-def _find_donor(assessment: Assessment) -> str:
+def find_donor(assessment: Assessment) -> str:
+    """Return a healthy control-plane node that can provide the files for a blank machine, or an empty string."""
     healthy = (member.node for member in assessment.voters if member.verdict is MemberVerdict.HEALTHY)
     return next(iter(api_server_nodes(assessment, healthy)), "")
 
@@ -359,7 +354,7 @@ def _new_machine_hint(assessment: Assessment, member: MemberAssessment) -> str:
         if member.id
         else ""
     )
-    return assessment.format_command(hint(remove, platform.rejoin_hint()), member)
+    return format_command(assessment, hint(remove, platform.rejoin_hint()), member)
 
 
 def _version_obstacle(assessment: Assessment, member: MemberAssessment) -> str:
@@ -380,77 +375,72 @@ def _version_obstacle(assessment: Assessment, member: MemberAssessment) -> str:
     )
 
 
-def plan_replacement(plan: StepList, candidate: Candidate, lost_files: MissingCompanions, *, endpoint: str) -> None:
-    assessment = plan.assessment
-    members = replaced_members(assessment, candidate.target)
-    database_bytes = assessment.live_database_bytes
-    plan.add(steps.Preflight, node_bytes_needed={member.node: database_bytes + WAL_BYTES for member in members})
-    others = [m for m in assessment.voters if m.verdict.is_reachable and m not in members and m.endpoint]
-    blank = [member for member in members if member.needs_kubeadm]
-    survivors = [m for m in assessment.members if m.id is not None and m not in lost_members(assessment)]
-    kubeadm_steps.check_machines(plan, blank, survivors=survivors, donor=_find_donor(assessment), endpoint=endpoint)
-    snapshot_before_replacement(plan, members)
+def plan_replacement(plan: StepList, candidate: Candidate, lost_files: MissingCompanions) -> None:
+    replacement = ReplacementSteps(plan, candidate)
+    replacement.add_preflight()
+    replacement.prepare_cluster()
+    for member in replacement.members:
+        replacement.add_learner(member, lost_files)
+        replacement.start_and_promote(member)
+    replacement.verify(replacement.members)
+    plan.take_snapshot(why=SNAPSHOT_AFTER_REPLACEMENT_REASON)
 
-    removed = _members_to_remove_first(assessment, members)
-    for member in removed:
-        _stop_and_remove(plan, member, through=others)
-    if blank:
-        _join_with_kubeadm(plan, blank, others=others, changes_endpoint=bool(endpoint))
-        return
 
-    # If etcd is not a static pod, it starts without the kubelet, so the API server on its node can keep serving.
-    is_static_pod = get_platform(assessment.platform).has_kubelet
-    nodes = api_server_nodes(assessment, [member.node for member in members]) if is_static_pod else ()
-    joined: dict[str, tuple[str, ...]] = {}
-    for member in members:
+class ReplacementSteps:
+    """Adds the parts of a replacement to a plan, so that a platform can add its own steps between them.
+
+    `members` are the members to replace, and `others` are the voters that keep serving.
+    """
+
+    def __init__(self, plan: StepList, candidate: Candidate) -> None:
+        assessment = plan.assessment
+        self.members = replaced_members(assessment, candidate.target)
+        self.others = [m for m in assessment.voters if m.verdict.is_reachable and m not in self.members and m.endpoint]
+        self._plan = plan
+        self._database_bytes = assessment.live_database_bytes
+        self._removed_first = _members_to_remove_first(assessment, self.members)
+        self._joined: dict[str, tuple[str, ...]] = {}
+
+    def add_preflight(self) -> None:
+        needed_bytes = {member.node: self._database_bytes + WAL_BYTES for member in self.members}
+        self._plan.add(steps.Preflight, node_bytes_needed=needed_bytes)
+
+    def prepare_cluster(self) -> None:
+        """Add the steps that back up the cluster and remove the members that would prevent others from joining."""
+        snapshot_before_replacement(self._plan, self.members)
+        for member in self._removed_first:
+            _stop_and_remove(self._plan, member, through=self.others)
+
+    def add_learner(self, member: MemberAssessment, lost_files: MissingCompanions) -> None:
+        """Add the steps that turn the member into a learner with no data, and restore the missing files of its node."""
+        plan = self._plan
         node = member.node
         name = member.configured_name
-        joins = joined | initial_cluster_for_join(assessment, member, without=removed)
-        if member.is_new_machine:
-            joined[name] = joins[name]
-        if node in nodes:
-            why = (
-                "if kube-apiserver keeps running while the local etcd is down, it hangs and prevents the kubelet "
-                "from starting etcd again. API servers on other nodes are not stopped"
-            )
-            plan.add_on_nodes(steps.FenceWriters, [node], why=why)
-        if member not in removed:
-            _stop_and_remove(plan, member, through=others)
+        if member not in self._removed_first:
+            _stop_and_remove(plan, member, through=self.others)
         plan.add_on_nodes(steps.SetDataAside, [node])
-        plan.add(steps.AddLearner, member=name, peer_urls=joins[name])
+        plan.add(steps.AddLearner, member=name, peer_urls=self._initial_cluster(member)[name])
         if paths := lost_files.restorable_paths(node):
             plan.add_on_nodes(steps.RestoreCompanions, [node], paths=paths)
         if files := lost_files.replaced.get(node):
             plan.add_on_nodes(steps.ReplaceFiles, [node], files=files, snapshot_id=lost_files.snapshot_id)
-            if KUBELET_KUBECONFIG in files:
-                plan.add(steps.ManualStep, node=node, instruction=RENEW_KUBELET_HINT)
-        plan.add_on_nodes(steps.StartEtcd, [node], why="the member receives all data from the leader", joins=joins)
-        deadline = max(_MIN_DEADLINE_SECONDS, database_bytes / _MIN_CATCH_UP_BYTES_PER_SECOND)
-        plan.add(steps.PromoteLearner, member=name, peer_urls=joins[name], deadline_seconds=deadline)
-        if node in nodes:
-            plan.add_on_nodes(steps.LiftFence, [node], why="etcd on this node is serving requests again")
 
-    await_members(plan, others, added=members, deadline_seconds=_MIN_DEADLINE_SECONDS)
-    verify_replaced(plan, members, others=others)
-    plan.await_api_servers(nodes)
-    plan.take_snapshot(in_parallel=bool(nodes), why=SNAPSHOT_AFTER_REPLACEMENT_REASON)
-    plan.restart_kubelets(nodes)
-    plan.await_nodes(nodes)
+    def start_and_promote(self, member: MemberAssessment) -> None:
+        name = member.configured_name
+        joins = self._initial_cluster(member)
+        why = "the member receives all data from the leader"
+        self._plan.add_on_nodes(steps.StartEtcd, [member.node], why=why, joins=joins)
+        deadline = max(_MIN_DEADLINE_SECONDS, self._database_bytes / _MIN_CATCH_UP_BYTES_PER_SECOND)
+        self._plan.add(steps.PromoteLearner, member=name, peer_urls=joins[name], deadline_seconds=deadline)
+        if member.is_new_machine:
+            self._joined[name] = joins[name]
 
+    def verify(self, joined: Sequence[MemberAssessment]) -> None:
+        await_members(self._plan, self.others, added=joined, deadline_seconds=_MIN_DEADLINE_SECONDS)
+        verify_replaced(self._plan, joined, others=self.others)
 
-def _join_with_kubeadm(
-    plan: StepList, machines: Sequence[MemberAssessment], *, others: Sequence[MemberAssessment], changes_endpoint: bool
-) -> None:
-    if changes_endpoint:
-        nodes = api_server_nodes(plan.assessment, [member.node for member in others])
-        plan.add(UpdateEndpoint, nodes=nodes)
-        plan.restart_kubelets(nodes, why="the kubelet reads the endpoint only at startup")
-    kubeadm_steps.delete_lost_nodes(plan)
-    kubeadm_steps.join_machines(plan, machines)
-    await_members(plan, others, added=machines, deadline_seconds=_MIN_DEADLINE_SECONDS)
-    verify_replaced(plan, machines, others=others)
-    plan.await_nodes([machine.node for machine in machines])
-    plan.take_snapshot(in_parallel=True, why=SNAPSHOT_AFTER_REPLACEMENT_REASON)
+    def _initial_cluster(self, member: MemberAssessment) -> dict[str, tuple[str, ...]]:
+        return self._joined | initial_cluster_for_join(self._plan.assessment, member, without=self._removed_first)
 
 
 def snapshot_before_replacement(plan: StepList, members: Sequence[MemberAssessment]) -> None:

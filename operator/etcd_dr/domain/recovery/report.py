@@ -9,7 +9,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from itertools import groupby
@@ -18,25 +17,35 @@ from typing import Literal
 from pydantic import AwareDatetime, Field
 
 from etcd_dr.domain.cluster import quorum_size
-from etcd_dr.domain.kubeadm.machine_tasks import new_machine_tasks
-from etcd_dr.domain.kubeadm.serving_certificates import serving_certificate_tasks
-from etcd_dr.domain.kubeadm.worker_tasks import worker_tasks
 from etcd_dr.domain.nodes.environment import reset_passwords_hint
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.general_advice import general_advice, snapshot_argument
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState, StepFacts, names_in
 from etcd_dr.domain.recovery.losses import Loss, RecoveryRecord, describe_loss
 from etcd_dr.domain.recovery.plan import ExpectedCluster, MemberFact, Plan
-from etcd_dr.domain.recovery.steps import AwaitCluster, StartEtcd, StopEtcd
+from etcd_dr.domain.recovery.reporting_rules import StepResults, reporting_rules
+from etcd_dr.domain.recovery.steps import (
+    AwaitCluster,
+    AwaitMembersStep,
+    CopyData,
+    CopyDataStep,
+    FetchSnapshot,
+    FetchSurvivor,
+    ProtectWorkloads,
+    SetDataAside,
+    StartEtcd,
+    StopEtcd,
+    TakeSnapshot,
+    VerifyClusterStep,
+    VerifyJoinedMembers,
+)
 from etcd_dr.domain.recovery.version_advice import (
     KUBELET_CONFIGURATION,
     KUBELET_VERSION,
     VERSION_DIFFERS,
-    group_by_value,
 )
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.stale_state import delete_nodes_hint
-from etcd_dr.domain.talos.steps import TalosVerifyCluster
 from etcd_dr.domain.text import format_count, format_timestamp
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.domain.workloads.summary import follow_up_tasks, markdown_section
@@ -140,38 +149,30 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     done = [(step, progress.facts.get(step.id, {})) for step in plan.steps if step.id in progress.done]
     safety_step = plan.safety_snapshot_step
     safety_snapshot = next((facts for step, facts in done if step is safety_step and "snapshot_id" in facts), {})
-    facts_by_kind = defaultdict[str, StepFacts](
-        dict, {step.kind: facts for step, facts in done if step is not safety_step}
-    )
-
-    def by_node(fact: str, *kinds: str) -> dict[str, str]:
-        return {step.node: str(facts[fact]) for step, facts in done if step.kind in kinds and facts.get(fact)}
+    results = StepResults([(step, facts) for step, facts in done if step is not safety_step])
+    rules = reporting_rules(plan.platform)
 
     started_at = progress.started_at
     verified_at = _verified_at(plan, entries, progress)
-    kubernetes = facts_by_kind["await-nodes"] | facts_by_kind["verify-kubernetes"] | facts_by_kind["restore-webhooks"]
-    if plan.kubernetes_gap and verified_at is not None:
-        kubernetes["not_asked"] = "; ".join(map(str, filter(None, (plan.kubernetes_gap, kubernetes.get("not_asked")))))
-    if versions := by_node("version", "verify-versions"):
-        kubernetes["version"] = group_by_value(versions)
-    snapshot = facts_by_kind["take-snapshot"]
+    kubernetes = rules.kubernetes_facts(results, gap=plan.kubernetes_gap if verified_at is not None else "")
+    snapshot = results.of(TakeSnapshot)
     pod_ran_at = datetime.fromisoformat(str(kubernetes["pod_ran_at"])) if kubernetes.get("pod_ran_at") else None
-    verification = facts_by_kind["verify-cluster"] or facts_by_kind["talos-verify"]
-    if joined := facts_by_kind["verify-members"]:
+    verification = results.of(VerifyClusterStep)
+    if joined := results.of(VerifyJoinedMembers):
         verification = verification | {"joined_members": joined["members"], "voters": joined["voters"]}
-    fetched = facts_by_kind["fetch-snapshot"] | facts_by_kind["fetch-survivor"]
+    fetched = results.of(FetchSnapshot) | results.of(FetchSurvivor)
     other_users = str(fetched.get("other_users") or "")
     unrecovered = unrecovered_members(plan) if progress.state is RecoveryState.FINISHED else ()
-    compared = facts_by_kind["protect-workloads"].get("workloads")
+    compared = results.of(ProtectWorkloads).get("workloads")
     is_aborted = progress.state in (RecoveryState.ABORTING, RecoveryState.ABORTED)
     workloads = WorkloadImpact.model_validate_json(str(compared)) if compared and not is_aborted else None
 
     follow_up = [
-        *unrecovered_member_advice(plan, unrecovered, facts_by_kind["await-cluster"] | verification | joined),
-        *urgent_tasks(kubernetes),
-        *_endpoint_advice(facts_by_kind["check-machines"], facts_by_kind["update-endpoint"]),
+        *unrecovered_member_advice(plan, unrecovered, results.of(AwaitCluster) | verification | joined),
+        *rules.urgent_tasks(kubernetes),
+        *rules.endpoint_tasks(results),
         *_workload_tasks(workloads, safety_snapshot),
-        *new_machine_tasks(facts_by_kind["check-machines"]),
+        *rules.new_machine_tasks(results),
     ]
     follow_up += [
         hint(
@@ -189,12 +190,12 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     follow_up += _operator_advice(kubernetes)
     follow_up += _stale_object_advice(kubernetes)
     follow_up += plan.afterwards
-    set_aside = by_node("aside", "set-data-aside")
+    set_aside = results.by_node("aside", SetDataAside)
     advice = general_advice(
         plan,
         safety_snapshot=safety_snapshot,
         has_old_data=bool(set_aside),
-        stores_kubernetes=bool(kubernetes or facts_by_kind["talos-verify"]),
+        stores_kubernetes=rules.stores_kubernetes(results, kubernetes),
     )
 
     return RecoveryReport(
@@ -212,7 +213,7 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
         kubernetes_seconds=_seconds_between(started_at, pod_ran_at),
         planned_loss=plan.chosen.loss,
         real_loss_revisions=_count_discarded_revisions(
-            plan, fetched.get("revision"), by_node("final_revision", "copy-data", "set-data-aside")
+            plan, fetched.get("revision"), results.by_node("final_revision", CopyData, SetDataAside)
         ),
         phases=_phase_times(plan, entries),
         expected=plan.expected,
@@ -221,7 +222,7 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
         snapshot=snapshot,
         safety_snapshot=safety_snapshot,
         set_aside=set_aside,
-        safety_copies=by_node("copy", "copy-data", "talos-copy-data"),
+        safety_copies=results.by_node("copy", CopyDataStep),
         still_out=tuple(member.name or member.node for member in unrecovered),
         workloads=workloads,
         afterwards=tuple(follow_up),
@@ -232,11 +233,6 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     )
 
 
-def urgent_tasks(kubernetes: StepFacts) -> list[str]:
-    """Return the tasks without which the cluster does not work as before. The result shows them in full."""
-    return [*worker_tasks(kubernetes), *serving_certificate_tasks(kubernetes)]
-
-
 def _seconds_between(started_at: datetime | None, ended_at: datetime | None) -> float | None:
     """Return the elapsed seconds, or None if a timestamp is missing or the clock was set back."""
     if started_at is None or ended_at is None or ended_at < started_at:
@@ -245,8 +241,8 @@ def _seconds_between(started_at: datetime | None, ended_at: datetime | None) -> 
 
 
 def _verified_at(plan: Plan, entries: Sequence[JournalEntry], progress: JournalProgress) -> datetime | None:
-    for kinds in (("verify-cluster", "talos-verify"), ("await-cluster", "talos-await-members")):
-        if step_ids := {step.id for step in plan.steps if step.kind in kinds}:
+    for step_type in (VerifyClusterStep, AwaitMembersStep):
+        if step_ids := {step.id for step in plan.steps if isinstance(step, step_type)}:
             finish_times = [entry.at for entry in entries if entry.kind is EntryKind.DONE and entry.step in step_ids]
             return max(finish_times) if step_ids <= progress.done else None
     return None
@@ -283,16 +279,6 @@ def _phase_times(plan: Plan, entries: Sequence[JournalEntry]) -> tuple[PhaseTime
     return tuple(phases)
 
 
-def _endpoint_advice(checked: StepFacts, updated: StepFacts) -> Iterator[str]:
-    if objects := updated.get("outdated_objects"):
-        yield f"Check the objects that still contain the old API address. These objects were not updated: {objects}."
-    if updated and (objects := checked.get("endpoint_settings")):
-        yield (
-            "Set the new API endpoint in your Helm values or Git repository, or the next deployment reverts it. It is "
-            f"used in {objects}. Restart any pod of theirs that still has the old endpoint."
-        )
-
-
 def _operator_advice(facts: StepFacts) -> Iterator[str]:
     if namespace := facts.get("operator_namespace"):
         yield hint(
@@ -324,8 +310,8 @@ def unrecovered_members(plan: Plan) -> tuple[MemberFact, ...]:
                 names |= step.member_ids.keys()
             case StartEtcd():
                 nodes.add(step.node)
-            case TalosVerifyCluster():
-                nodes |= set(step.nodes)
+            case VerifyClusterStep():
+                nodes |= set(step.affected_nodes)
     nodes |= plan.new_machines.keys()
     members = [m for m in plan.facts.members if m.name not in plan.new_machines.values()]
     if plan.expected is not None:  # The new cluster replaces all old members, so only the nodes matter.

@@ -12,7 +12,7 @@
   requires quorum, so a new cluster is needed if all addresses have changed (`domain/recovery/assessment.py`).
 - Learners are replaced instead of updated. In etcd 3.6 and earlier, `member update` lists a learner as a voter without
   promoting it in Raft (`domain/health/membership.py`).
-- Once the members are running, the plan takes a snapshot and then tests Kubernetes.
+- Once the members are running, the plan takes a snapshot.
 """
 
 from __future__ import annotations
@@ -26,13 +26,12 @@ from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.probes import cautious_defragmentation_seconds
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus, cause_label
+from etcd_dr.domain.recovery.assessment_rules import format_command
 from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, Candidate, NodeEffect, Preconditions, RecoveryMethod
 from etcd_dr.domain.recovery.histories import describe_histories
-from etcd_dr.domain.recovery.kubernetes_layout import separate_writers
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
 from etcd_dr.domain.recovery.old_members import describe_unstoppable_members
-from etcd_dr.domain.recovery.plan import api_server_nodes
-from etcd_dr.domain.recovery.step_list import KUBELET_BACKOFF_REASON, StepList
+from etcd_dr.domain.recovery.step_list import StepList
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.text import format_count, singular_or_plural
 from etcd_dr.hints import ShellCommand, combine_problems, fill_hint, hint
@@ -143,7 +142,7 @@ def _first_start_instruction(assessment: Assessment, member: MemberAssessment, *
         remove = get_platform(assessment.platform).remove_member(format_etcd_id(member.id or 0))
         if_mistyped = hint(
             "If the peer URL was mistyped and no such machine exists, remove the member:",
-            ShellCommand(assessment.format_command(remove, member)),
+            ShellCommand(format_command(assessment, remove, member)),
         )
     else:
         voters = assessment.voters
@@ -226,7 +225,7 @@ def _start_effect(assessment: Assessment, member: MemberAssessment) -> str:
         return hint(
             "wait for etcd, which is running but not responding",
             "It may be waiting for quorum. If it still hangs after the other members are up, restart it manually:",
-            ShellCommand(assessment.format_command(get_platform(assessment.platform).restart_etcd, member)),
+            ShellCommand(format_command(assessment, get_platform(assessment.platform).restart_etcd, member)),
         )
     return "start etcd with its existing data"
 
@@ -433,6 +432,12 @@ def _join_names(members: Sequence[MemberAssessment]) -> str:
 
 
 def plan_start_or_repair(plan: StepList, candidate: Candidate) -> None:
+    recover_members(plan, candidate)
+    plan.take_snapshot(why=IMMEDIATE_SNAPSHOT_REASON)
+
+
+def recover_members(plan: StepList, candidate: Candidate) -> tuple[list[MemberAssessment], list[MemberAssessment]]:
+    """Add the steps that repair, start and verify the members. Return the started members and all serving members."""
     assessment = plan.assessment
     cause = Cause(candidate.target) if candidate.way is RecoveryMethod.REPAIR else Cause.NONE
     plan.add(steps.Preflight)
@@ -472,14 +477,7 @@ def plan_start_or_repair(plan: StepList, candidate: Candidate) -> None:
     await_members(plan, serving, deadline_seconds=_START_DEADLINE_SECONDS)
     free_space_after_start(plan, started, serving, is_space_freed=cause is Cause.NO_SPACE)
     plan.verify(serving)
-    without_etcd = started if assessment.has_quorum else serving
-    # API servers on other machines have lost etcd only if the cluster has lost quorum.
-    separate = {} if assessment.has_quorum else separate_writers(assessment, [member.node for member in serving])
-    nodes = api_server_nodes(assessment, [*(member.node for member in without_etcd), *separate])
-    plan.restart_kubelets(nodes, why=KUBELET_BACKOFF_REASON)
-    plan.await_api_servers(nodes)
-    plan.take_snapshot(in_parallel=bool(nodes), why=IMMEDIATE_SNAPSHOT_REASON)
-    plan.verify_kubernetes(api_server_nodes(assessment, [*(member.node for member in serving), *separate]))
+    return started, serving
 
 
 def free_space_after_start(

@@ -6,32 +6,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from etcd_dr.domain.cluster import format_etcd_id
-from etcd_dr.domain.kubeadm.steps import (
-    AwaitApiServer,
-    AwaitNodes,
-    RestartKubelet,
-    StartFirstApiServer,
-    VerifyKubernetes,
-)
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment
 from etcd_dr.domain.recovery.plan import NewMember
 from etcd_dr.domain.recovery.stored_steps import Step
-from etcd_dr.domain.talos.steps import (
-    TalosCompactHistory,
-    TalosDefragmentMember,
-    TalosDisarmAlarms,
-    TalosRemoveMember,
-    TalosVerifyCluster,
-)
 
-KUBELET_BACKOFF_REASON = "after an outage, the kubelet waits up to 5 minutes before it restarts kube-apiserver"
-_KUBELET_RECONNECT_REASON = (
-    "the kubelet's cache predates the recovery. Without a restart, the kubelet retries the connection only every 30 s"
-)
-_FIRST_API_SERVER_TIMEOUT_SECONDS = 30.0
-_API_SERVER_TIMEOUT_SECONDS = 240.0
-_KUBERNETES_TIMEOUT_SECONDS = 300.0
 CurrentOrNewMember = MemberAssessment | NewMember
 
 
@@ -59,8 +38,9 @@ def insert_steps(planned: Sequence[Step], added: Sequence[tuple[int, Step]]) -> 
 class StepList(list[Step]):
     """Builds the list of steps for a recovery plan.
 
-    Each step is assigned an ID and a phase. The methods for the members of a running cluster choose the step for the
-    cluster's platform. Their `through` parameters list the running members that can handle a step's request.
+    Each step is assigned an ID and a phase. The methods for the members of a running cluster use the etcd API. A
+    platform that reaches the members through another API overrides them. Their `through` parameters list the running
+    members that can handle a step's request.
     """
 
     def __init__(self, assessment: Assessment, *, takes_snapshots: bool = True) -> None:
@@ -106,13 +86,8 @@ class StepList(list[Step]):
     # Steps for the members of a running cluster
 
     def remove_member(self, member: MemberAssessment, *, through: Iterable[CurrentOrNewMember]) -> None:
-        if member.id is None:
-            return
-        member_id = format_etcd_id(member.id)
-        if self.assessment.is_talos:
-            self.add(TalosRemoveMember, member=member.name, member_id=member_id, via=_node_names(through))
-        else:
-            self.add(steps.RemoveMember, member=member.name, member_id=member_id)
+        if member.id is not None:
+            self.add(steps.RemoveMember, member=member.name, member_id=format_etcd_id(member.id))
 
     def clear_nospace_alarm(self, members: Sequence[CurrentOrNewMember], *, is_compacted: bool = False) -> None:
         """Add steps that free database space on all members and then disarm the NOSPACE alarm.
@@ -128,65 +103,26 @@ class StepList(list[Step]):
 
     def free_space(self, members: Sequence[CurrentOrNewMember], *, is_compacted: bool = False, why: str = "") -> None:
         """Add steps that compact the keyspace and defragment one member at a time, with the leader last."""
-        on_talos = self.assessment.is_talos
-        reason: dict[str, Any] = {"why": why} if why else {}
+        reason = {"why": why} if why else {}
         if not is_compacted:
-            if on_talos:
-                self.add(TalosCompactHistory)
-            else:
-                self.add(steps.CompactHistory, **reason)
+            self._compact(**reason)
         leaders = {member.name for member in self.assessment.members if member.is_leader}
         for member in sorted(members, key=lambda m: m.name in leaders):
-            if on_talos:
-                self.add(TalosDefragmentMember, node=member.node, member=member.name, **reason)
-            elif member.endpoint:
-                self.add(steps.DefragmentMember, member=member.name, endpoint=member.endpoint, **reason)
+            self._defragment(member, **reason)
 
     def disarm(self, kinds: Sequence[str], *, through: Iterable[CurrentOrNewMember], why: str) -> None:
-        if self.assessment.is_talos:
-            self.add(TalosDisarmAlarms, kinds=kinds, via=_node_names(through), why=why)
-        else:
-            self.add(steps.DisarmAlarms, alarms=kinds, why=why)
+        self.add(steps.DisarmAlarms, alarms=kinds, why=why)
 
     def verify(self, serving: Sequence[CurrentOrNewMember], *, lowest_revision: int | None = None) -> None:
-        lowest = self.assessment.min_expected_revision if lowest_revision is None else lowest_revision
-        if self.assessment.is_talos:
-            self.add(TalosVerifyCluster, nodes=_node_names(serving), lowest_revision=lowest)
-        else:
-            endpoints = [member.endpoint for member in serving if member.endpoint]
-            self.add(steps.VerifyCluster, endpoints=endpoints, lowest_revision=lowest)
+        self._verify(serving, self.assessment.min_expected_revision if lowest_revision is None else lowest_revision)
 
-    # Steps that start and test Kubernetes, if a kubelet runs the control plane. The wait for the API servers runs in
-    # parallel with the snapshot of the new data, because they are independent.
+    def _compact(self, **fields: Any) -> None:
+        self.add(steps.CompactHistory, **fields)
 
-    def start_first_api_server(self, nodes: Sequence[str]) -> None:
-        if len(nodes) > 1:
-            self.add(StartFirstApiServer, node=nodes[0], deadline_seconds=_FIRST_API_SERVER_TIMEOUT_SECONDS)
+    def _defragment(self, member: CurrentOrNewMember, **fields: Any) -> None:
+        if member.endpoint:
+            self.add(steps.DefragmentMember, member=member.name, endpoint=member.endpoint, **fields)
 
-    def await_api_servers(self, nodes: Sequence[str]) -> None:
-        if nodes:
-            self.add_on_nodes(AwaitApiServer, nodes, deadline_seconds=_API_SERVER_TIMEOUT_SECONDS)
-
-    def restart_kubelets(self, nodes: Sequence[str], *, why: str = _KUBELET_RECONNECT_REASON) -> None:
-        """Add a phase that restarts the kubelets on the given nodes.
-
-        Restarting a kubelet before the API servers start resets its backoff for crashed containers. Restarting it after
-        they start resets its backoff for reconnecting to the API server.
-        """
-        if nodes:
-            self.add_on_nodes(RestartKubelet, nodes, why=why)
-
-    def verify_kubernetes(self, nodes: Sequence[str], *, in_parallel: bool = False) -> None:
-        if nodes:
-            if not in_parallel:
-                self.start_phase()
-            self.add(VerifyKubernetes, in_parallel=True, nodes=nodes, deadline_seconds=_KUBERNETES_TIMEOUT_SECONDS)
-        self.await_nodes(nodes)
-
-    def await_nodes(self, nodes: Sequence[str]) -> None:
-        if nodes:
-            self.add(AwaitNodes, nodes=nodes, deadline_seconds=_KUBERNETES_TIMEOUT_SECONDS)
-
-
-def _node_names(members: Iterable[CurrentOrNewMember]) -> list[str]:
-    return [member.node for member in members if member.node]
+    def _verify(self, serving: Sequence[CurrentOrNewMember], lowest_revision: int) -> None:
+        endpoints = [member.endpoint for member in serving if member.endpoint]
+        self.add(steps.VerifyCluster, endpoints=endpoints, lowest_revision=lowest_revision)

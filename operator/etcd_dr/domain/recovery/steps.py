@@ -74,8 +74,6 @@ class PlanStep(BaseModel):
     """Whether a resumed recovery must fetch the source data again for this step if the local copy is missing."""
     interrupts_service: ClassVar[bool] = False
     """Whether the step may stop etcd or its clients on a running node, which ends the preparation."""
-    starts_writers: ClassVar[bool] = False
-    """Whether the step starts the etcd clients that `FenceWriters` has stopped."""
     changes_api_endpoint: ClassVar[bool] = False
     """Whether the step applies `--control-plane-endpoint`."""
     changes_settings: ClassVar[bool] = False
@@ -292,7 +290,6 @@ class FenceWriters(NodeStep):
 
 class LiftFence(NodeStep):
     activity = StepActivity(Purpose.START_KUBERNETES, "start the etcd clients")
-    starts_writers = True
     kind: Literal["lift-fence"] = "lift-fence"
     title: str = "restart the etcd clients on {node}"
     why: str = "etcd has been verified"
@@ -309,10 +306,15 @@ class StopEtcd(NodeStep):
     undo: str = "if this step stopped a running etcd, restart etcd with its previous settings"
 
 
-class CopyData(NodeStep):
-    """Back up a node's data directory to this machine before it is moved aside. Only earlier releases plan this."""
+class CopyDataStep(NodeStep):
+    """Base class for steps that back up the old data of a member to this machine."""
 
     activity = StepActivity(Purpose.STOP, "copy the old data")
+
+
+class CopyData(CopyDataStep):
+    """Back up a node's data directory to this machine before it is moved aside. Only earlier releases plan this."""
+
     kind: Literal["copy-data"] = "copy-data"
     title: str = "copy the data directory of {node} to this machine"
     why: str = "the member's data is backed up before the recovery changes it"

@@ -72,6 +72,7 @@ from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.talos import new_machines as talos_machines
 from etcd_dr.domain.talos.disk_space import DiskShortage, find_disk_shortages, required_free_bytes
 from etcd_dr.domain.talos.node_state import DATA_DIRECTORY, EPHEMERAL, TalosReport
+from etcd_dr.domain.talos.reports import maintenance_machine, talos_report
 from etcd_dr.domain.talos.steps import (
     TalosApplyConfig,
     TalosAwaitMembers,
@@ -277,7 +278,7 @@ def choose_bootstrap_member(
     problems = []
     references = talos_machines.count_endpoint_references(assessment)
     for member in sorted(_sort_for_bootstrap(planned.members), key=lambda member: -references[member.node]):
-        talos = member_on_node(assessment, member.node).talos
+        talos = talos_report(member_on_node(assessment, member.node).report)
         problem = bootstrap_obstacle(talos, source_bytes=source_bytes) if talos is not None else ""
         if not problem:
             return member, ""
@@ -331,7 +332,8 @@ def new_cluster_effects(assessment: Assessment, planned: NewMembers) -> tuple[No
 
 
 def _has_stopped_joining(member: MemberAssessment) -> bool:
-    return member.talos is not None and member.talos.has_stopped_joining
+    talos = talos_report(member.report)
+    return talos is not None and talos.has_stopped_joining
 
 
 def _describe_wipe(member: MemberAssessment) -> str:
@@ -348,7 +350,7 @@ def plan_new_cluster(plan: StepList, new_cluster: NewClusterSpec) -> None:
     source_bytes = new_cluster.source.plain_size_bytes or 0
     plan.add(
         TalosPreflight,
-        nodes=[node for node in nodes if member_on_node(assessment, node).maintenance is None],
+        nodes=[node for node in nodes if maintenance_machine(member_on_node(assessment, node).report) is None],
         target=target.node,
         target_bytes_needed=required_free_bytes(source_bytes),
         local_bytes_needed=_local_bytes_needed(source_bytes, with_data),
@@ -419,7 +421,7 @@ def _plan_replacement(plan: StepList, members: Sequence[MemberAssessment]) -> No
     )
     new_machines = [member for member in members if member.is_new_machine]
     new_nodes = [member.node for member in new_machines]
-    plan.add(TalosPreflight, nodes=[m.node for m in (*members, *others) if m.maintenance is None])
+    plan.add(TalosPreflight, nodes=[m.node for m in (*members, *others) if maintenance_machine(m.report) is None])
     talos_machines.add_steps(plan, TalosCheckConfig, new_nodes)
     talos_machines.add_comparison(plan, [member.node for member in (*others, *members)])
     snapshot_before_replacement(plan, members)
@@ -480,7 +482,8 @@ def _force_new_cluster_obstacle(members: Sequence[MemberAssessment]) -> str:
 
 def _machine_type_obstacles(assessment: Assessment) -> Iterator[str]:
     for member in assessment.members:
-        machine_type = member.talos.machine_type.value if member.talos is not None else ""
+        talos = talos_report(member.report)
+        machine_type = talos.machine_type.value if talos is not None else ""
         if machine_type == "init":
             yield (
                 hint(
@@ -523,7 +526,7 @@ def _check_can_wipe(members: Sequence[MemberAssessment]) -> Preconditions:
 def _check_no_containers(
     members: Sequence[MemberAssessment], build_manual_step: Callable[[Sequence[MemberAssessment]], str]
 ) -> Preconditions:
-    containers = [m for m in members if m.talos is not None and m.talos.release.is_container]
+    containers = [m for m in members if (talos := talos_report(m.report)) is not None and talos.release.is_container]
     nodes = ", ".join(m.node for m in containers)
     return (
         Preconditions(f"{IN_CONTAINER} ({nodes})", manual_steps=(build_manual_step(containers),))
@@ -574,7 +577,8 @@ def _describe_shortages(talos: TalosReport, shortages: Iterable[DiskShortage]) -
 
 
 def _wipe_labels(member: MemberAssessment) -> tuple[str, ...]:
-    return member.talos.wipe_labels if member.talos is not None else (EPHEMERAL,)
+    talos = talos_report(member.report)
+    return talos.wipe_labels if talos is not None else (EPHEMERAL,)
 
 
 def fallback_wipe_labels(assessment: Assessment) -> tuple[str, ...]:

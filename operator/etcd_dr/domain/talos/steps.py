@@ -10,6 +10,7 @@ from pydantic import Field
 from etcd_dr.domain.recovery.steps import (
     AwaitMembersStep,
     CompactHistoryStep,
+    CopyDataStep,
     DefragmentMemberStep,
     DisarmAlarmsStep,
     NodeStep,
@@ -163,10 +164,9 @@ class TalosCompareConfigs(PlanStep):
     )
 
 
-class TalosCopyData(NodeStep):
+class TalosCopyData(CopyDataStep):
     """Copy each file in /var/lib/etcd from a node to this machine, and inspect the database."""
 
-    activity = StepActivity(Purpose.STOP, "copy the old data")
     kind: Literal["talos-copy-data"] = "talos-copy-data"
     title: str = "copy /var/lib/etcd from {node} to this machine"
     why: str = (

@@ -15,6 +15,7 @@ from builders.planner_input import (
     with_launch,
 )
 from builders.planning import PlanningHarness
+from etcd_dr.domain.kubeadm.new_cluster import plan_new_cluster
 from etcd_dr.domain.kubeadm.steps import AwaitApiServer, AwaitNodes, RestartKubelet, VerifyKubernetes
 from etcd_dr.domain.members.observation import NOT_PROBED
 from etcd_dr.domain.nodes.disk_space import restored_size_bytes
@@ -29,7 +30,6 @@ from etcd_dr.domain.recovery.new_cluster import (
     QuotaUsage,
     choose_new_members,
     expected_cluster,
-    plan_new_cluster,
     quota_increase_steps,
     quota_usage_by_member,
 )

@@ -17,6 +17,7 @@ from builders.planner_input import (
 )
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
+from etcd_dr.domain.kubeadm.existing_cluster import plan_replacement
 from etcd_dr.domain.members.observation import NOT_PROBED
 from etcd_dr.domain.nodes.disk_space import WAL_BYTES
 from etcd_dr.domain.nodes.report import DiskSpace
@@ -32,7 +33,6 @@ from etcd_dr.domain.recovery.candidate import (
 )
 from etcd_dr.domain.recovery.replacement import (
     is_stray_member,
-    plan_replacement,
     replaced_members,
     replacement_candidates,
     snapshot_before_replacement,

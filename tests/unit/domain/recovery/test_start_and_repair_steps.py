@@ -16,6 +16,7 @@ from builders.planner_input import (
     with_node,
 )
 from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.kubeadm.existing_cluster import plan_start_or_repair
 from etcd_dr.domain.members.observation import NOT_PROBED
 from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
 from etcd_dr.domain.recovery import steps
@@ -25,7 +26,6 @@ from etcd_dr.domain.recovery.start_and_repair import (
     alarm_repairs,
     initial_cluster_for_join,
     no_action_candidate,
-    plan_start_or_repair,
     repair_candidates,
     start_candidate,
     startable_members,

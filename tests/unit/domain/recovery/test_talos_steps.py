@@ -13,8 +13,8 @@ from etcd_dr.domain.recovery.assessment import (
 )
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.step_list import StepList
 from etcd_dr.domain.talos import methods as talos
+from etcd_dr.domain.talos.step_list import TalosStepList
 from etcd_dr.domain.talos.steps import (
     TalosAwaitMembers,
     TalosBootstrap,
@@ -105,7 +105,7 @@ def test_replacement_backs_up_the_cluster_and_the_member_before_the_wipe() -> No
 def test_replacement_sends_requests_only_to_responding_members() -> None:
     assessment = serving_cluster(*(node(number, HAS_DATA) for number in range(1, 6)), third=MemberVerdict.DAMAGED)
     assessment = with_member(assessment, "cp1", verdict=MemberVerdict.DOWN, is_live=False)
-    plan = StepList(assessment)
+    plan = TalosStepList(assessment)
 
     talos.plan_existing_cluster(plan, candidate_for(assessment, RecoveryMethod.REPLACE))
 

@@ -1,0 +1,113 @@
+"""The planning rules for a kubeadm control plane. The systemd platform extends them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Set
+from typing import ClassVar
+
+from etcd_dr.domain.kubeadm.existing_cluster import plan_replacement, plan_start_or_repair
+from etcd_dr.domain.kubeadm.kubernetes_plan import has_etcd_pods
+from etcd_dr.domain.kubeadm.machine_plan import with_webhook_steps
+from etcd_dr.domain.kubeadm.new_cluster import plan_new_cluster
+from etcd_dr.domain.recovery.api_server_coverage import has_api_server, with_api_server_coverage
+from etcd_dr.domain.recovery.assessment import Assessment
+from etcd_dr.domain.recovery.candidate import Candidate, MissingCompanions, NodeEffect, Preconditions, RecoveryMethod
+from etcd_dr.domain.recovery.follow_up import FollowUpRules, delete_lost_nodes_task
+from etcd_dr.domain.recovery.new_cluster import NewClusterSpec, NewMembers, suggest_new_machines
+from etcd_dr.domain.recovery.new_cluster_rules import NewClusterRules
+from etcd_dr.domain.recovery.new_machines import JOIN_EFFECT, new_identity_warning
+from etcd_dr.domain.recovery.plan import Plan, api_server_nodes
+from etcd_dr.domain.recovery.planning_rules import PlanningRules
+from etcd_dr.domain.recovery.situation import RecoverySituation
+from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.recovery.versions import VersionCompatibility, server_version
+from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+
+
+class KubeadmNewCluster(NewClusterRules):
+    def check_snapshot_version(self, situation: RecoverySituation, snapshot: Snapshot) -> VersionCompatibility:
+        compatibility = super().check_snapshot_version(situation, snapshot)
+        if situation.options.match_snapshot_version and has_etcd_pods(situation.assessment):
+            return VersionCompatibility(server_version(snapshot.manifest) or compatibility.server)
+        return compatibility
+
+    def check_membership(self, membership: NewMembers) -> Preconditions:
+        return suggest_new_machines(membership).preconditions
+
+    def restore_warnings(self, situation: RecoverySituation, snapshot: Snapshot) -> tuple[str, ...]:
+        founder = situation.new_membership.founder
+        if founder is None:
+            return ()
+        files_snapshot = find_files_snapshot(snapshot, situation.snapshots_around(snapshot.summary.id))
+        warning = new_identity_warning(files_snapshot, founder.node)
+        return (warning,) if warning else ()
+
+    def describe_effects(self, situation: RecoverySituation) -> tuple[NodeEffect, ...]:
+        joins = [NodeEffect(node=machine.node, effect=JOIN_EFFECT) for machine in situation.new_membership.joiners]
+        if (founder := situation.new_membership.founder) is not None:
+            return (NodeEffect(node=founder.node, effect="install the recovered data, then run kubeadm init"), *joins)
+        return (*super().describe_effects(situation), *joins)
+
+
+class KubeadmFollowUp(FollowUpRules):
+    def lost_node_tasks(
+        self, assessment: Assessment, membership: NewMembers, lost: Set[str], replaced: Set[str]
+    ) -> Iterable[str]:
+        are_nodes_deleted = membership.founder is not None or bool(membership.joiners)
+        if api_server_nodes(assessment, membership.nodes) and not are_nodes_deleted:
+            kubeconfig = "/etc/kubernetes/admin.conf on one of its nodes"
+            yield delete_lost_nodes_task(sorted(lost), example_kubeconfig=kubeconfig)
+
+
+class StaticPodFollowUp(KubeadmFollowUp):
+    machine_setup_hint = (
+        "Install a container runtime, the kubelet and kubeadm on the new machine. If you keep the lost machine's Node "
+        "until then, a new machine with the same name inherits its labels and taints."
+    )
+
+    def stores_kubernetes(self, assessment: Assessment) -> bool:
+        return True
+
+    def new_machine_tasks(self, assessment: Assessment, new_machines: Collection[str]) -> Iterable[str]:
+        return ()  # Each API server uses its local member.
+
+
+class KubeadmPlanning(PlanningRules):
+    new_cluster = KubeadmNewCluster()
+    follow_up: ClassVar[FollowUpRules] = StaticPodFollowUp()
+
+    def existing_cluster_candidates(self, situation: RecoverySituation) -> list[Candidate]:
+        candidates = super().existing_cluster_candidates(situation)
+        return [_with_join_effects(candidate, situation.assessment) for candidate in candidates]
+
+    def plan_new_cluster(self, plan: StepList, situation: RecoverySituation, spec: NewClusterSpec) -> None:
+        plan_new_cluster(plan, spec)
+
+    def plan_existing_cluster(
+        self, plan: StepList, situation: RecoverySituation, candidate: Candidate, lost_files: MissingCompanions
+    ) -> None:
+        if candidate.way is RecoveryMethod.REPLACE:
+            plan_replacement(plan, candidate, lost_files, endpoint=situation.options.control_plane_endpoint)
+        else:
+            plan_start_or_repair(plan, candidate)
+
+    def finish_plan(self, plan: Plan, situation: RecoverySituation) -> Plan:
+        assessment = situation.assessment
+        if situation.options.relax_webhooks:
+            plan = plan.model_copy(update={"steps": with_webhook_steps(plan.steps)})
+        has_api_servers = any(
+            member.needs_kubeadm or has_api_server(member.inspection) for member in assessment.members
+        )
+        return with_api_server_coverage(plan, assessment, is_stacked=has_etcd_pods(assessment) and has_api_servers)
+
+
+def _with_join_effects(candidate: Candidate, assessment: Assessment) -> Candidate:
+    if candidate.way is not RecoveryMethod.REPLACE:
+        return candidate
+    joins = {m.node: NodeEffect(node=m.node, effect=JOIN_EFFECT) for m in assessment.members if m.needs_kubeadm}
+    effects = tuple(joins.get(effect.node, effect) for effect in candidate.effects)
+    return candidate.model_copy(update={"effects": effects})
+
+
+IMPLEMENTATION = KubeadmPlanning()

@@ -1,0 +1,12 @@
+"""The reporting rules for etcd in a StatefulSet."""
+
+from __future__ import annotations
+
+from etcd_dr.domain.recovery.reporting_rules import ReportingRules
+
+
+class PodReporting(ReportingRules):
+    untested_kubernetes_label = ""  # A StatefulSet's etcd does not belong to the Kubernetes cluster that runs it.
+
+
+IMPLEMENTATION = PodReporting()

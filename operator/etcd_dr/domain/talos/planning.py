@@ -1,0 +1,102 @@
+"""The planning rules for Talos. `methods.py` explains how each recovery method works there."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment
+from etcd_dr.domain.recovery.candidate import Candidate, MissingCompanions, NodeEffect, Preconditions
+from etcd_dr.domain.recovery.new_cluster import NewClusterSpec, expected_cluster, suggest_new_machines
+from etcd_dr.domain.recovery.new_cluster_rules import NewClusterRules
+from etcd_dr.domain.recovery.old_members import check_old_members
+from etcd_dr.domain.recovery.plan import ExpectedCluster, Plan, SourceChoice
+from etcd_dr.domain.recovery.planning_rules import PlanningRules
+from etcd_dr.domain.recovery.situation import RecoverySituation
+from etcd_dr.domain.recovery.source_choice import SurvivorChoice
+from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.snapshots.manifest import StoredHashKv
+from etcd_dr.domain.talos import methods, new_machines
+from etcd_dr.domain.talos.follow_up import TalosFollowUp
+from etcd_dr.domain.talos.step_list import TalosStepList
+from etcd_dr.errors import NothingPossible
+
+
+class TalosNewCluster(NewClusterRules):
+    def choose_survivor(self, situation: RecoverySituation) -> SurvivorChoice:
+        return methods.choose_survivor(situation.assessment, situation.options)
+
+    def check_preconditions(
+        self, situation: RecoverySituation, *, versions: Preconditions, tools: Preconditions, source_bytes: int
+    ) -> Preconditions:
+        assessment = situation.assessment
+        membership = suggest_new_machines(situation.new_membership)
+        # Report a missing etcdutl first. The other obstacles may ask the user to confirm data loss, which is
+        # pointless if the recovery cannot run.
+        return (
+            tools
+            + methods.check_new_cluster_preconditions(assessment, membership, source_bytes)
+            + check_old_members(assessment, stopped_nodes=membership.nodes)
+            + versions
+        )
+
+    def rebuild_instructions(self, situation: RecoverySituation, source: MemberAssessment) -> tuple[str, ...]:
+        return ()
+
+    def restore_notes(self, assessment: Assessment) -> Iterable[str]:
+        return ()
+
+    def describe_effects(self, situation: RecoverySituation) -> tuple[NodeEffect, ...]:
+        return methods.new_cluster_effects(situation.assessment, situation.new_membership)
+
+    def estimate_seconds(
+        self, situation: RecoverySituation, *, source_seconds: float, plain_bytes: int, keys: int | None = None
+    ) -> float | None:
+        return None
+
+    def predict_cluster(self, situation: RecoverySituation, source: SourceChoice, token: str) -> ExpectedCluster:
+        assessment = situation.assessment
+        source_bytes = source.plain_size_bytes or 0
+        member, problem = methods.choose_bootstrap_member(assessment, situation.new_membership, source_bytes)
+        if member is None:
+            raise NothingPossible(problem, subject=assessment.cluster)
+        return expected_cluster([member], methods.CLUSTER_TOKEN)
+
+
+class TalosPlanning(PlanningRules):
+    step_list = TalosStepList
+    new_cluster = TalosNewCluster()
+    follow_up = TalosFollowUp()
+    methods_restoring_files = ()
+
+    def start_candidate(self, situation: RecoverySituation) -> Candidate:
+        return methods.start_candidate(situation.assessment)
+
+    def existing_cluster_candidates(self, situation: RecoverySituation) -> list[Candidate]:
+        return list(methods.existing_cluster_candidates(situation.assessment, situation.options))
+
+    def revise_proposal(
+        self, situation: RecoverySituation, candidates: list[Candidate], recommended: Candidate | None
+    ) -> tuple[list[Candidate], Candidate | None]:
+        if situation.assessment.data_conflict or situation.assessment.split_brain_problem:
+            recommended = None
+        return super().revise_proposal(situation, candidates, recommended)
+
+    def with_warnings(self, candidate: Candidate, assessment: Assessment) -> Candidate:
+        return new_machines.with_warnings(candidate, assessment)
+
+    def plan_new_cluster(self, plan: StepList, situation: RecoverySituation, spec: NewClusterSpec) -> None:
+        methods.plan_new_cluster(plan, spec)
+
+    def plan_existing_cluster(
+        self, plan: StepList, situation: RecoverySituation, candidate: Candidate, lost_files: MissingCompanions
+    ) -> None:
+        methods.plan_existing_cluster(plan, candidate)
+
+    def expected_snapshot_hash(self, situation: RecoverySituation, candidate: Candidate) -> StoredHashKv | None:
+        return None
+
+    def finish_plan(self, plan: Plan, situation: RecoverySituation) -> Plan:
+        return plan  # Talos manages the API servers, so the user has none to restart.
+
+
+IMPLEMENTATION = TalosPlanning()
