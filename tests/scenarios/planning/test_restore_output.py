@@ -17,6 +17,7 @@ from builders.planning_result import PlanningResult
 from builders.recovery import RecoveryHarness
 from builders.repetition import repeated_statements
 from builders.restore_output import (
+    WITH_METHOD_LIST,
     assert_concise,
     assert_restore_follows_recommendation,
     confirmed_plan,
@@ -27,8 +28,6 @@ from etcd_dr.cli.output import Screen, draw, render_to_string
 from etcd_dr.cli.recovery.next_steps import MAX_LINES, next_steps_list
 from etcd_dr.cli.recovery.progress import RecoveryProgressPrinter
 from etcd_dr.cli.recovery.result_pages import outcome_page
-from etcd_dr.domain.members.observation import Observation, ProbeResult
-from etcd_dr.domain.recovery.assessment import Assessment, AssessmentInput
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, RecoveryMethod
 from etcd_dr.domain.recovery.log_excerpt import quote_explaining_lines
 from etcd_dr.domain.recovery.losses import describe_loss
@@ -36,16 +35,10 @@ from etcd_dr.domain.recovery.method_choice import RecoveryChoice
 from etcd_dr.domain.recovery.report import report_markdown
 from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.errors import Cancelled, NodeDenied, NothingPossible, StoreUnreachable
-from etcd_dr.workflows.recovery.assess import AssessmentResult
 from etcd_dr.workflows.recovery.plan import PlanAuthor
-from fakes.clock import START_TIME
 from fakes.control_plane import NODE_TYPES
-from scenarios.planning.volume_api import FakeVolumeApi
-from unit.domain.recovery.talos_nodes import CATALOG, HAS_DATA, assess_nodes, failed_node, node, serving_cluster
 
 STEP_TYPES = get_args(get_args(Step)[0])
-WITH_METHOD_LIST = 56
-"""The line limit if the user also chooses among several methods."""
 
 
 FAILURES: dict[RecoveryMethod, Callable[[PlanningHarness], None]] = {
@@ -70,36 +63,6 @@ def test_output_is_short_and_repeats_nothing(planning: PlanningHarness, platform
     assert run.plan.method is method
     assert_concise(run.output, max_lines=45 if method is RecoveryMethod.RESTORE else WITH_METHOD_LIST)
     assert f"data loss: {describe_loss(run.plan.chosen.loss)}" in run.output
-
-
-def test_output_of_reattaching_a_volume(planning: PlanningHarness) -> None:
-    FakeVolumeApi(planning).recreate_pvcs("etcd-1")
-
-    run = run_restore(planning.assess())
-
-    assert run.plan.method is RecoveryMethod.RESERVE
-    assert_concise(run.output, max_lines=WITH_METHOD_LIST)
-
-
-@pytest.mark.parametrize(
-    ("assessment", "method"),
-    [
-        (assess_nodes(failed_node(1), failed_node(2), failed_node(3)), RecoveryMethod.START),
-        (serving_cluster(node(1, HAS_DATA), node(2, HAS_DATA), node(3)), RecoveryMethod.REPLACE),
-        (assess_nodes(failed_node(1), node(2), node(3)), RecoveryMethod.REBUILD),
-        (assess_nodes(node(1), node(2), node(3)), RecoveryMethod.RESTORE),
-    ],
-)
-def test_output_on_talos(planning: PlanningHarness, assessment: Assessment, method: RecoveryMethod) -> None:
-    gathered = AssessmentInput("prod", "talos", START_TIME, Observation(START_TIME, ()), (), ProbeResult(CATALOG))
-    author = PlanAuthor("me@here", "0", planning.context)
-    result = PlanningResult(AssessmentResult(assessment, gathered), author, DEFAULT_OPTIONS, None)
-
-    run = run_restore(result)
-
-    assert run.plan.method is method
-    assert_restore_follows_recommendation(result)
-    assert_concise(run.output, max_lines=WITH_METHOD_LIST)
 
 
 def test_output_if_the_cluster_was_bootstrapped_again(planning: PlanningHarness) -> None:

@@ -37,8 +37,8 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
     cause_label,
 )
-from etcd_dr.domain.recovery.blockers import check_environment
 from etcd_dr.domain.recovery.assessment_rules import assessment_rules
+from etcd_dr.domain.recovery.blockers import check_environment
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.histories import describe_histories
 from etcd_dr.domain.recovery.journal import RecoveryLock

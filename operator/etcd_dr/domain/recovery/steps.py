@@ -415,16 +415,13 @@ class AwaitJoined(PlanStep):
 class MemberStep(PlanStep):
     """Base class for steps that operate on the members of a running cluster.
 
-    An operation that also exists on Talos has a base class, such as `RemoveMemberStep`, with one subclass for the etcd
-    API and one for Talos. Both subclasses have the same handler.
+    An operation that a platform can perform through its own API has a base class, such as `RemoveMemberStep`. The
+    subclass in this module uses the etcd API.
     """
-
-    uses_machine_api: ClassVar[bool] = False
-    """Whether the members are reached through the Talos API instead of the etcd API."""
 
     @property
     def contact_points(self) -> tuple[str, ...]:
-        """The etcd endpoints to contact, or the node names if the step uses the Talos machine API.
+        """The etcd endpoints to contact, or the node names if the step uses a platform's API.
 
         An empty tuple means that any configured member can be used.
         """

@@ -24,7 +24,6 @@ from etcd_dr.domain.recovery.steps import (
 
 
 class TalosRemoveMember(RemoveMemberStep):
-    uses_machine_api = True
     kind: Literal["talos-remove-member"] = "talos-remove-member"
     via: tuple[str, ...]
 
@@ -37,7 +36,6 @@ class TalosAwaitMembers(AwaitMembersStep):
     """Wait for the nodes to join. Talos adds them as learners and promotes them one at a time."""
 
     activity = StepActivity(Purpose.START, "{title}")
-    uses_machine_api = True
     kind: Literal["talos-await-members"] = "talos-await-members"
     title: str = "wait for {nodes} to join the cluster"
     why: str = "Talos adds the nodes automatically, one learner at a time. Each node can take several minutes"
@@ -69,7 +67,6 @@ class TalosCompactHistory(CompactHistoryStep):
 class TalosDefragmentMember(DefragmentMemberStep):
     """Defragment the member on a Talos node. This step requires the os:operator or os:admin role."""
 
-    uses_machine_api = True
     kind: Literal["talos-defragment"] = "talos-defragment"
     title: str = "defragment {member} on {node}"
 
@@ -81,7 +78,6 @@ class TalosDefragmentMember(DefragmentMemberStep):
 class TalosDisarmAlarms(DisarmAlarmsStep):
     """Disarm alarms on Talos. The step fails if another type of alarm is active, because Talos disarms all alarms."""
 
-    uses_machine_api = True
     kind: Literal["talos-disarm"] = "talos-disarm"
     check: str = (
         "no alarm is active afterward. This step disarms alarms only if all databases are below their quota "
@@ -100,7 +96,6 @@ class TalosDisarmAlarms(DisarmAlarmsStep):
 
 
 class TalosVerifyCluster(VerifyClusterStep):
-    uses_machine_api = True
     kind: Literal["talos-verify"] = "talos-verify"
     check: str = (
         "all members report the same voting members, leader and hash. No alarm is active, and the revision "
