@@ -34,7 +34,9 @@ from real.peers.local_cluster import ClusterSettings, LocalCluster, preferred_et
 from tools import envtest
 
 _MAIN = "from etcd_dr.cli import main; main()"
-_WITHOUT_COMPARISON = "from etcd_dr.workflows.recovery import plan_checks; plan_checks.needs_preview = lambda *_: False"
+_WITHOUT_COMPARISON = (
+    "from etcd_dr.workflows.recovery import checked_plan; checked_plan.needs_preview = lambda *_: False"
+)
 Record = tuple[bytes, bytes | None]
 
 

@@ -16,8 +16,7 @@ from etcd_dr.domain.kubeadm.node_fixes import with_node_fixes
 from etcd_dr.domain.kubeadm.steps import MoveDuplicateManifests, RenewCertificates, StartStoppedKubelet
 from etcd_dr.domain.nodes.environment import ENCRYPTION_KEYS_MISSING, EnvironmentDifference
 from etcd_dr.domain.nodes.report import NodeReport, PodManifest, UnitState
-from etcd_dr.domain.recovery import blockers as node_checks
-from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery import blockers, steps
 from etcd_dr.domain.recovery.check_rules import get_check_rules, needs_by_node
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.stored_steps import Step
@@ -63,10 +62,10 @@ def check(plan: Plan, observation: HostsObservation) -> list[Finding]:
     needs = needs_by_node(plan.steps, plan.platform)
     findings = evaluate(observation)
     return [
-        node_checks.with_override(finding, plan)
+        blockers.with_override(finding, plan)
         for report in observation.nodes
         if report.name in needs
-        for finding in node_checks.check_findings(plan, report, needs[report.name], findings, now=NOW)
+        for finding in blockers.check_findings(plan, report, needs[report.name], findings, now=NOW)
     ]
 
 
@@ -115,7 +114,7 @@ def test_expired_peer_certificate_does_not_block_a_single_member(planning: Plann
 
 
 def test_ignored_check_becomes_a_warning(restore: Plan) -> None:
-    plan = restore.model_copy(update={"ignored_checks": node_checks.parse_ignored_checks([" Cert.Expired,"])})
+    plan = restore.model_copy(update={"ignored_checks": blockers.parse_ignored_checks([" Cert.Expired,"])})
 
     [finding] = check(plan, with_third_node(**EXPIRED_PEER))
 
@@ -124,7 +123,7 @@ def test_ignored_check_becomes_a_warning(restore: Plan) -> None:
 
 def test_unknown_check_cannot_be_ignored() -> None:
     with pytest.raises(UsageError, match="no such check") as raised:
-        node_checks.parse_ignored_checks(["key"])
+        blockers.parse_ignored_checks(["key"])
 
     assert "node.programs" in raised.value.next_step
 
@@ -134,8 +133,8 @@ def test_missing_encryption_key_blocks_a_restore(restore: Plan) -> None:
     plan = restore.model_copy(update={"surroundings": (difference,)})
     ignoring = plan.model_copy(update={"ignored_checks": (ENCRYPTION_KEYS_MISSING,)})
 
-    assert [finding.severity for finding in node_checks.check_environment(plan)] == [Severity.CRITICAL]
-    assert [finding.severity for finding in node_checks.check_environment(ignoring)] == [Severity.WARNING]
+    assert [finding.severity for finding in blockers.check_environment(plan)] == [Severity.CRITICAL]
+    assert [finding.severity for finding in blockers.check_environment(ignoring)] == [Severity.WARNING]
 
 
 @pytest.mark.parametrize("failure", FAILURES)
@@ -200,7 +199,7 @@ def test_manual_renewal_is_checked(planning: PlanningHarness, is_renewed: bool) 
     report = node(3) if is_renewed else node(3, **EXPIRED_PEER)
     needs = needs_by_node(plan.steps, plan.platform)["cp3"]
 
-    remaining = node_checks.check_manual_repair(plan, report, needs, evaluate(observe_hosts(report)), now=NOW)
+    remaining = blockers.check_manual_repair(plan, report, needs, evaluate(observe_hosts(report)), now=NOW)
 
     assert any(isinstance(step, steps.ManualStep) for step in plan.steps)
     assert [finding.code for finding in remaining] == ([] if is_renewed else ["cert.expired"])

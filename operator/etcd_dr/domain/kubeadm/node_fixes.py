@@ -1,6 +1,6 @@
 """Adds steps to a plan that fix what an earlier manual repair, or time, has done to a node.
 
-A fix is added only if it cannot cost data. `node_checks.py` blocks the plan for the problems that remain.
+A fix is added only if it cannot cost data. `blockers.py` blocks the plan for the problems that remain.
 
 - Expired certificates are renewed before anything is stopped, because the renewal can fail.
 - A duplicate manifest is moved right before its pod is first stopped or started, because the move also stops the pod.

@@ -59,7 +59,7 @@ class CheckedSteps:
 def make_checked_plan(
     selection: Selection, request: RestoreRequest, checks: CheckResults, dialog: PlanningDialog, cleanup: ExitStack
 ) -> tuple[Plan | None, CheckedSteps]:
-    """Check the inputs, make the plan, and check it. There is no plan only if `checks` has collected a failure."""
+    """Check the prerequisites, make the plan, and check it. There is no plan only if `checks` has a failure."""
     check_prerequisites(selection, request, checks)
     plan = make_plan(selection, request, checks, dialog)
     if plan is None:

@@ -14,8 +14,7 @@ from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.readiness.kit import passed_check, skipped_check
-from etcd_dr.domain.recovery import blockers as node_checks
-from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery import blockers, steps
 from etcd_dr.domain.recovery.check_rules import get_check_rules, needs_by_node
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.needs import Needs
@@ -149,7 +148,7 @@ def _check_nodes(execution: RecoveryExecution) -> list[Finding]:
 
     results = run_all(check, reports, limit=execution.limits.parallel_steps)
     unique = {problem.identity: problem for problems in results for problem in problems}
-    return [node_checks.with_override(problem, plan) for problem in unique.values()]
+    return [blockers.with_override(problem, plan) for problem in unique.values()]
 
 
 def examine_nodes(execution: RecoveryExecution, names: list[str]) -> tuple[tuple[NodeReport, ...], tuple[Finding, ...]]:
@@ -165,7 +164,7 @@ def _check_node(
     plan = execution.plan
     node = execution.node(report.name)
     failure = report.failure.message if report.failure is not None else ""
-    is_deferred = node_checks.is_repaired_manually(plan, report.name)
+    is_deferred = blockers.is_repaired_manually(plan, report.name)
     if isinstance(node, CheckableNode):
         try:
             unmet = node.find_unmet_needs(
@@ -175,7 +174,7 @@ def _check_node(
                 images=sorted(needs.images),
                 deadline=execution.limits.copy_deadline(0) if needs.images else execution.limits.node_deadline,
             )
-            yield from node_checks.describe_unmet_needs(report, unmet)
+            yield from blockers.describe_unmet_needs(report, unmet)
         except NodeError as error:
             failure = error.message
     if failure:
@@ -185,7 +184,7 @@ def _check_node(
         findings = tuple(finding for finding in findings if finding.code not in LOG_FINDINGS)
     is_blank = report.name in get_check_rules(plan.platform).blank_nodes(plan)
     if not is_deferred and not is_blank:
-        yield from node_checks.check_findings(plan, report, needs, findings, now=execution.context.clock.now())
+        yield from blockers.check_findings(plan, report, needs, findings, now=execution.context.clock.now())
     yield from describe_trial(report.name, trial, execution)
 
 

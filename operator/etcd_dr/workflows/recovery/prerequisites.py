@@ -1,4 +1,4 @@
-"""Checks the inputs of a plan: the store, the key, access to the nodes and the etcd tools.
+"""Checks the prerequisites of a plan: the store, the key, access to the nodes and the etcd tools.
 
 These checks are independent of each other, so that a dry run reports all of them even if no plan can be made.
 """
