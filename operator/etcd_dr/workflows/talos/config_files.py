@@ -32,6 +32,7 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.companions import read_companions
 from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.talos.access import talos_access
 
 _MAX_SNAPSHOTS = 200
 """The number of snapshots with control-plane files whose manifests are searched for a node's configuration."""
@@ -136,7 +137,7 @@ def with_stored_configs(
 def read_planned_config(step: TalosConfigStep, ports: RecoveryPorts) -> bytes:
     """Return the configuration with the step's digest, which authenticates it regardless of its origin."""
     if not step.snapshot_id:
-        for body in ports.read_config_files().values():
+        for body in talos_access(ports).read_config_files().values():
             if _digest(body) == step.digest:
                 return body
         raise RecoveryError(
