@@ -35,8 +35,10 @@ from etcd_dr.errors import (
     MemberTimeout,
     MemberUnreachable,
     NodeFault,
+    UsageError,
     VerificationFailed,
 )
+from etcd_dr.workflows.recovery.execution import PlatformAccess
 from etcd_dr.workflows.talos import data_backup as talos_backup
 from etcd_dr.workflows.talos import joining as talos_joining
 from etcd_dr.workflows.talos import member_steps
@@ -675,3 +677,12 @@ def test_safety_copy_omits_only_the_preallocated_wal_file(runner: TalosRunner) -
 
     assert facts["files"] == 3
     assert sorted(copied) == ["0-0.wal", "broken.tmp"]
+
+
+def test_step_rejects_the_configuration_of_another_platform(runner: TalosRunner) -> None:
+    runner.ports = replace(runner.ports, access=PlatformAccess())
+
+    with pytest.raises(UsageError) as raised:
+        runner.execute(member_steps.remove_member, REMOVE_CP3)
+
+    assert "--talosconfig" in raised.value.next_step
