@@ -53,7 +53,7 @@ def plan_replacement(plan: StepList, candidate: Candidate, lost_files: MissingCo
     assessment = plan.assessment
     replacement = ReplacementSteps(plan, candidate)
     replacement.add_preflight()
-    blank = [member for member in replacement.members if member.needs_kubeadm]
+    blank = [member for member in replacement.members if member.is_blank]
     survivors = [m for m in assessment.members if m.id is not None and m not in lost_members(assessment)]
     check_machines(plan, blank, survivors=survivors, donor=find_donor(assessment), endpoint=endpoint)
     replacement.prepare_cluster()

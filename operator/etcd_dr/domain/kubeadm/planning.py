@@ -9,13 +9,13 @@ from etcd_dr.domain.kubeadm.existing_cluster import plan_replacement, plan_start
 from etcd_dr.domain.kubeadm.kubernetes_plan import has_etcd_pods
 from etcd_dr.domain.kubeadm.machine_plan import with_webhook_steps
 from etcd_dr.domain.kubeadm.new_cluster import plan_new_cluster
+from etcd_dr.domain.kubeadm.new_machines import JOIN_EFFECT, new_identity_warning
 from etcd_dr.domain.recovery.api_server_coverage import has_api_server, with_api_server_coverage
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import Candidate, MissingCompanions, NodeEffect, Preconditions, RecoveryMethod
 from etcd_dr.domain.recovery.follow_up import FollowUpRules, delete_lost_nodes_task
 from etcd_dr.domain.recovery.new_cluster import NewClusterSpec, NewMembers, suggest_new_machines
 from etcd_dr.domain.recovery.new_cluster_rules import NewClusterRules
-from etcd_dr.domain.recovery.new_machines import JOIN_EFFECT, new_identity_warning
 from etcd_dr.domain.recovery.plan import Plan, api_server_nodes
 from etcd_dr.domain.recovery.planning_rules import PlanningRules
 from etcd_dr.domain.recovery.situation import RecoverySituation
@@ -96,16 +96,14 @@ class KubeadmPlanning(PlanningRules):
         assessment = situation.assessment
         if situation.options.relax_webhooks:
             plan = plan.model_copy(update={"steps": with_webhook_steps(plan.steps)})
-        has_api_servers = any(
-            member.needs_kubeadm or has_api_server(member.inspection) for member in assessment.members
-        )
+        has_api_servers = any(member.is_blank or has_api_server(member.inspection) for member in assessment.members)
         return with_api_server_coverage(plan, assessment, is_stacked=has_etcd_pods(assessment) and has_api_servers)
 
 
 def _with_join_effects(candidate: Candidate, assessment: Assessment) -> Candidate:
     if candidate.way is not RecoveryMethod.REPLACE:
         return candidate
-    joins = {m.node: NodeEffect(node=m.node, effect=JOIN_EFFECT) for m in assessment.members if m.needs_kubeadm}
+    joins = {m.node: NodeEffect(node=m.node, effect=JOIN_EFFECT) for m in assessment.members if m.is_blank}
     effects = tuple(joins.get(effect.node, effect) for effect in candidate.effects)
     return candidate.model_copy(update={"effects": effects})
 

@@ -198,7 +198,7 @@ class MemberAssessment:
         return self.node_state.value.maintenance if self.node_state.value else None
 
     @property
-    def needs_kubeadm(self) -> bool:
+    def is_blank(self) -> bool:
         """Whether the node is a blank machine, on which kubeadm has to create the member."""
         return self.report is not None and self.report.is_blank
 

@@ -58,7 +58,7 @@ def separate_writers(assessment: Assessment, etcd_nodes: Collection[str]) -> dic
     """Return the etcd clients on each separate node whose API server uses a member on one of `etcd_nodes`."""
     urls: list[str] = []
     for member in assessment.members:
-        if member.node in etcd_nodes and member.launch is not None and not member.needs_kubeadm:
+        if member.node in etcd_nodes and member.launch is not None and not member.is_blank:
             urls += (*member.launch.client_urls, *member.launch.urls("listen-client-urls"))
     writers = {}
     for node in assessment.kubernetes.separate_nodes if urls else ():

@@ -108,9 +108,9 @@ def choose_new_members(assessment: Assessment) -> NewMembers:
         return NewMembers((), preconditions=preconditions)
     members = []
     excluded = {}
-    blank = [member for member in assessment.members if member.needs_kubeadm]
+    blank = [member for member in assessment.members if member.is_blank]
     for member in assessment.members:
-        if member.needs_kubeadm:
+        if member.is_blank:
             continue
         state = member.node_state.value
         launch = member.launch

@@ -76,7 +76,7 @@ class NewClusterRules:
 
         Returns None if no timing measurements are available, as for blank machines.
         """
-        if any(member.needs_kubeadm for member in situation.assessment.members):
+        if any(member.is_blank for member in situation.assessment.members):
             return None
         rates = situation.rates
         member_count = len(situation.new_membership.members)

@@ -6,21 +6,16 @@ be empty, and its name has to be free. The platform plans the setup of machines 
 
 from __future__ import annotations
 
-from etcd_dr.domain.nodes.kubernetes_paths import DEFAULT_CERTIFICATES_DIRECTORY
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.platforms import load_implementation
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
-from etcd_dr.domain.snapshots.file_coverage import missing_identity_files
-from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.hints import combine_problems, hint
-
-JOIN_EFFECT = "run kubeadm join, and replicate the data from the leader"
 
 
 def machine_name(machine: MemberAssessment) -> str:
     """Return the name of the member on a new machine. Without `--new-node`, the machine keeps the old member's name."""
     is_specified = machine.inspection is not None and machine.inspection.is_new
-    keeps_name = machine.needs_kubeadm and not is_specified and machine.member is not None and machine.member.name
+    keeps_name = machine.is_blank and not is_specified and machine.member is not None and machine.member.name
     return machine.name if keeps_name else machine.configured_name
 
 
@@ -103,20 +98,3 @@ def new_machine_obstacle(assessment: Assessment) -> str:
 
 def _rules(assessment: Assessment) -> NewMachineRules:
     return load_implementation(assessment.platform, "new_machines", NewMachineRules)
-
-
-def new_identity_warning(files_snapshot: Snapshot, node: str) -> str:
-    """Describe what stops working if the cluster's keys are not stored, or return an empty string."""
-    missing = missing_identity_files(files_snapshot.manifest)
-    if not missing:
-        return ""
-    effects = []
-    if {"ca.crt", "ca.key"} & set(missing):
-        effects += ["existing kubeconfigs stop working", "every worker must join the cluster again"]
-    if {"sa.key", "sa.pub"} & set(missing):
-        effects.append("existing service account tokens stop working")
-    return hint(
-        f"the backup lacks {', '.join(missing)}, so kubeadm creates new keys unless they are on {node}"
-        + (f". With new keys, {', '.join(effects)}" if effects else ""),
-        f"If you have these files, copy them to {DEFAULT_CERTIFICATES_DIRECTORY} on {node} before the recovery.",
-    )

@@ -151,7 +151,7 @@ def _build_candidate(
         summary=f"{removal}{action} ({subject} joins as an empty learner and is promoted after it catches up)",
         reasons=tuple(m.evidence[-1] for m in members if m.evidence),
         loss=replacement_loss(assessment, first),
-        expected_seconds=None if first.needs_kubeadm else seconds * len(members),
+        expected_seconds=None if first.is_blank else seconds * len(members),
         effects=tuple(NodeEffect(node=m.node or m.name, effect=_describe_effect(m, database_bytes)) for m in members),
         manual_steps=(*_manual_steps(assessment, first), *terms.manual_steps),
     )
@@ -324,7 +324,7 @@ def _node_obstacle(assessment: Assessment, member: MemberAssessment) -> str:
             f"Use the following steps only if {member.node} is a new machine.",
             _new_machine_hint(assessment, member),
         )
-    if member.needs_kubeadm and not find_donor(assessment):
+    if member.is_blank and not find_donor(assessment):
         return "a blank machine needs the files of a healthy control-plane node, but no such node is accessible"
     if launch.problem:
         return f"cannot configure etcd on {member.node} to join the cluster: {launch.problem}"
@@ -462,6 +462,6 @@ def verify_replaced(plan: StepList, members: Sequence[MemberAssessment], *, othe
 
 def _stop_and_remove(plan: StepList, member: MemberAssessment, *, through: Sequence[MemberAssessment]) -> None:
     plan.start_phase()
-    if member.node and member.node_state.value is not None and not member.needs_kubeadm:
+    if member.node and member.node_state.value is not None and not member.is_blank:
         plan.add(steps.StopEtcd, node=member.node, why="a removed member must not keep running")
     plan.remove_member(member, through=through)
