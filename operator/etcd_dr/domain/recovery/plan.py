@@ -34,7 +34,6 @@ from etcd_dr.domain.recovery.losses import RecoveryRecord
 from etcd_dr.domain.recovery.steps import ProtectWorkloads
 from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
-from etcd_dr.domain.talos.steps import TalosApplyConfig
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 
 SHORT_DIGEST_LENGTH = 8
@@ -248,10 +247,6 @@ class Plan(RecoveryRecord):
     def replaces_viable_cluster(self) -> bool:
         """Whether the plan creates a new cluster although the old one has quorum or could regain it."""
         return self.expected is not None and self.facts.standing != QuorumStatus.LOST_FOR_GOOD
-
-    @property
-    def config_steps(self) -> list[TalosApplyConfig]:
-        return [step for step in self.steps if isinstance(step, TalosApplyConfig)]
 
     @property
     def moves(self) -> dict[str, str]:
