@@ -28,7 +28,7 @@ from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.nodes.member_files import read_member_records
 from etcd_dr.config.connections import ControlPlaneSection
 from etcd_dr.ports.control_plane import Node
-from etcd_dr.wiring.platforms import open_nodes
+from etcd_dr.wiring.nodes import open_nodes
 from real.peers.control_planes import RunningControlPlane, systemd_plane
 from real.peers.load_writer import LoadWriter
 from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster, preferred_etcd_binaries

@@ -40,7 +40,7 @@ from etcd_dr.errors import Cancelled, ConfigError, FileUnreadable, NodeFault, No
 from etcd_dr.hints import hint_commands
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.kubernetes import ApiAccess
-from etcd_dr.wiring.members import open_control_plane
+from etcd_dr.wiring.nodes import open_control_plane
 from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.pods import EtcdStatefulSet
 from real.peers.control_planes import RunningControlPlane, local_plane, static_pod_plane, systemd_plane, wait_for

@@ -70,7 +70,7 @@ from etcd_dr.operator.requests import RequestDependencies, RequestWatch
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import SchedulingBlocker
 from etcd_dr.wiring.copies import open_or_defer, with_copies
-from etcd_dr.wiring.members import open_control_plane
+from etcd_dr.wiring.nodes import open_control_plane
 from etcd_dr.wiring.recovery import recoveries_dir
 from etcd_dr.wiring.recovery_platform import recovery_wiring
 from etcd_dr.wiring.session_dependencies import ConfiguredSessionDependencies

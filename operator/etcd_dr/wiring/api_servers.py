@@ -12,7 +12,8 @@ from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.errors import NodeError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import Node
-from etcd_dr.wiring.members import connect_etcd, open_control_plane
+from etcd_dr.wiring.members import connect_etcd
+from etcd_dr.wiring.nodes import open_control_plane
 from etcd_dr.workflows.nodes.api_servers import read_api_server_addresses
 
 _NODE_SECONDS = 30.0

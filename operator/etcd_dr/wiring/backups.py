@@ -18,7 +18,7 @@ from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.errors import ConfigError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import CompanionSource
-from etcd_dr.wiring.members import open_control_plane
+from etcd_dr.wiring.nodes import open_control_plane
 from etcd_dr.wiring.platforms import load_wiring
 
 if TYPE_CHECKING:

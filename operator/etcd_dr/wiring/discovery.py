@@ -43,7 +43,8 @@ from etcd_dr.domain.text import join_host_port
 from etcd_dr.errors import ConfigError, EtcdError, Failure, MemberUnreachable, NodeError
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.members import connect_etcd
-from etcd_dr.wiring.platforms import detect_setup, node_wiring, open_nodes
+from etcd_dr.wiring.nodes import node_wiring, open_nodes
+from etcd_dr.wiring.platforms import detect_setup
 from etcd_dr.workflows.nodes.discover import NodeDiscoveryResult
 
 WithEndpoints = Callable[[Sequence[str]], Target]

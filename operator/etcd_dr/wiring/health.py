@@ -26,10 +26,10 @@ from etcd_dr.wiring.members import (
     cluster_observer,
     connect_etcd,
     member_timeout_seconds,
-    open_control_plane,
-    require_statefulset,
+    raise_if_undiscovered,
 )
-from etcd_dr.wiring.platforms import load_wiring, open_nodes
+from etcd_dr.wiring.nodes import open_control_plane, open_nodes
+from etcd_dr.wiring.platforms import load_wiring
 
 if TYPE_CHECKING:
     from etcd_dr.domain.health.control_plane import ControlPlaneObservation, HostsObservation
@@ -156,7 +156,7 @@ def inspect_hosts(
     """Inspect the given nodes over ssh, or all nodes if `nodes` is empty. An unknown node raises UsageError."""
     from etcd_dr.workflows.nodes.examine import examine_hosts, select_nodes
 
-    require_statefulset(target)
+    raise_if_undiscovered(target)
     section = target.require_control_plane()
     control_plane = open_nodes(section, context.cancellation)
     chosen = select_nodes(section.nodes or [NodeSection(name=node.name) for node in control_plane.nodes], nodes)

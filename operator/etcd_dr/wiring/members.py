@@ -27,12 +27,11 @@ from etcd_dr.errors import (
 from etcd_dr.ports.context import Clock, Context
 from etcd_dr.ports.etcd import EtcdConnector, MemberProbe
 from etcd_dr.ports.files import ScratchSpace
-from etcd_dr.wiring.platforms import load_wiring, node_wiring
+from etcd_dr.wiring.platforms import load_wiring
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
     from etcd_dr.domain.snapshots.mass_deletion import MassDeletionThresholds
-    from etcd_dr.ports.control_plane import ControlPlane
     from etcd_dr.workflows.health.count_keys import KeyCounter
     from etcd_dr.workflows.health.observe_cluster import ClusterObserver
 
@@ -124,7 +123,7 @@ def cluster_observer(
     return ClusterObserver(access.connector, access.probe, clock=context.clock, options=options)
 
 
-def require_statefulset(target: Target) -> None:
+def raise_if_undiscovered(target: Target) -> None:
     """Raise ConfigError or MemberNotAsked if the target refers to a cluster by a name that cannot be found.
 
     This prevents a mistyped name, such as that of a StatefulSet, from being reported as a lost cluster.
@@ -182,8 +181,3 @@ def key_counter(target: Target, context: Context) -> KeyCounter | None:
         ignored=target.mass_deletion.ignore_prefixes,
         deadline=target.mass_deletion.timeout.total_seconds(),
     )
-
-
-def open_control_plane(target: Target, context: Context) -> ControlPlane:
-    """Return a `ControlPlane` that provides access to the cluster's nodes. The caller must close it."""
-    return node_wiring(target.require_control_plane().platform).open_control_plane(target, context)

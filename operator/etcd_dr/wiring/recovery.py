@@ -21,7 +21,7 @@ from etcd_dr.ports.encryption_at_rest import EncryptionKey
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.wiring.backups import backup_wiring
 from etcd_dr.wiring.health import node_access
-from etcd_dr.wiring.members import open_control_plane
+from etcd_dr.wiring.nodes import open_control_plane
 from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_member_host
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.readiness.settings import readiness_settings, schedule_interval

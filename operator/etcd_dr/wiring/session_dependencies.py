@@ -14,7 +14,7 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.wiring.execution import recovery_ports
-from etcd_dr.wiring.members import cluster_observer, connect_members, require_statefulset
+from etcd_dr.wiring.members import cluster_observer, connect_members, raise_if_undiscovered
 from etcd_dr.wiring.recovery import journal_sources, recovery_journal, restore_environment
 from etcd_dr.wiring.recovery_platform import recovery_wiring
 from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder, make_scan_request, snapshot_limits
@@ -45,7 +45,7 @@ class ConfiguredSessionDependencies:
     def for_assessment(self, session: RecoverySession) -> AssessPorts:
         target = session.target
         context = session.context
-        require_statefulset(target)
+        raise_if_undiscovered(target)
         ports = AssessPorts(
             context=context,
             observer=cluster_observer(target, context) if target.has_members else None,

@@ -37,7 +37,7 @@ from etcd_dr.adapters.nodes.node import NodeGroup
 from etcd_dr.adapters.processes import find_process
 from etcd_dr.adapters.programs import start_child
 from etcd_dr.config.connections import ControlPlaneSection
-from etcd_dr.wiring.platforms import open_nodes
+from etcd_dr.wiring.nodes import open_nodes
 from real.peers import crictl, kubelet, systemctl, systemd
 from real.peers.local_cluster import LocalCluster
 from real.peers.sshd import Sshd, SshdProgram

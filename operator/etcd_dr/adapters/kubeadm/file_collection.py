@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from etcd_dr.adapters.companions import FileCollection, ListFiles, ReadFile, read_mode_and_content, walk_files
-from etcd_dr.adapters.node_mounts import locate_node_path
+from etcd_dr.adapters.kubeadm.node_mounts import locate_node_path
 from etcd_dr.domain.kubeadm.reprovision_files import KUBEADM_MANIFESTS, find_needed_paths
 from etcd_dr.domain.nodes.kubernetes_paths import MANIFESTS_DIRECTORY
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionLimits

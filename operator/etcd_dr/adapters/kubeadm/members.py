@@ -21,8 +21,8 @@ from functools import cache
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from etcd_dr.adapters.kubeadm.node_mounts import locate_node_path, node_files_root
 from etcd_dr.adapters.member_routing import ListMembers, MemberRouter, MemberRoutes
-from etcd_dr.adapters.node_mounts import locate_node_path, node_files_root
 from etcd_dr.concurrency import run_all, start_task
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.cluster import Member

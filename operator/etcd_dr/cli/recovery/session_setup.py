@@ -29,7 +29,7 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.wiring.api_servers import with_api_servers
 from etcd_dr.wiring.copies import open_archives, with_copies
-from etcd_dr.wiring.members import open_control_plane
+from etcd_dr.wiring.nodes import open_control_plane
 from etcd_dr.wiring.recovery_platform import recovery_wiring
 from etcd_dr.wiring.session_dependencies import ConfiguredSessionDependencies
 from etcd_dr.wiring.stores import layout_of

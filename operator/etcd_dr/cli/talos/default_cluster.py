@@ -35,7 +35,7 @@ class TalosctlDefaultCluster(DefaultCluster):
             path = find_talosconfig(invocation.environment)
         except ConfigError as error:
             raise DefaultClusterMissing(error.message) from error
-        invocation.note(f"note: using {describe_context(read_talosconfig(path).name, path)}")
+        invocation.note(f"note: using {_describe_context(read_talosconfig(path).name, path)}")
         return target.replace(talos=TalosSection())
 
 
@@ -59,7 +59,7 @@ def find_default_target(invocation: Invocation, target: Target, *, needs_admin: 
     except ConfigError as error:
         invocation.note(f"note: ignoring {escape_unprintable(str(error))}")
         return None
-    name = describe_context(context.name, path)
+    name = _describe_context(context.name, path)
     if target.store is not None and not _may_own_store(invocation, target, cluster_id):
         invocation.note(f"note: ignoring {name}, because the store does not list its cluster")
         return None
@@ -68,7 +68,7 @@ def find_default_target(invocation: Invocation, target: Target, *, needs_admin: 
     return invocation.reload_target()
 
 
-def describe_context(name: str, path: Path) -> str:
+def _describe_context(name: str, path: Path) -> str:
     return escape_unprintable(f"the Talos context {name!r} in {path}")
 
 

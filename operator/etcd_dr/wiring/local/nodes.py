@@ -6,7 +6,7 @@ from etcd_dr.adapters.local.nodes import open_nodes
 from etcd_dr.config.connections import ControlPlaneSection
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.nodes import ConfiguredNodes
-from etcd_dr.wiring.platforms import NodeWiring
+from etcd_dr.wiring.nodes import NodeWiring
 
 
 class LocalNodeWiring(NodeWiring):

@@ -9,7 +9,7 @@ from etcd_dr.config.target import Target
 from etcd_dr.ports.context import Cancellation, Context
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.nodes import ConfiguredNodes
-from etcd_dr.wiring.platforms import NodeWiring
+from etcd_dr.wiring.nodes import NodeWiring
 
 
 class PodNodeWiring(NodeWiring):

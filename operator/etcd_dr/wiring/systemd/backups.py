@@ -10,7 +10,7 @@ from etcd_dr.config.target import Target
 from etcd_dr.errors import NodeError
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.kubeadm.backups import KubeadmBackupWiring
-from etcd_dr.wiring.members import open_control_plane
+from etcd_dr.wiring.nodes import open_control_plane
 
 if TYPE_CHECKING:
     from etcd_dr.ports.control_plane import Node

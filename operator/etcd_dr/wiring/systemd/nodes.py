@@ -9,7 +9,7 @@ from etcd_dr.config.connections import ControlPlaneSection, StaticPodSection, Sy
 from etcd_dr.domain.nodes.discovery import NodeSetup
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.nodes import ConfiguredNodes
-from etcd_dr.wiring.platforms import NodeWiring
+from etcd_dr.wiring.nodes import NodeWiring
 
 
 class SystemdNodeWiring(NodeWiring):

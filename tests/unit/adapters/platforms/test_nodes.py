@@ -19,7 +19,7 @@ from etcd_dr.adapters.nodes.shell import AfterMarkerWriter, LocalShell, NodeSess
 from etcd_dr.config.connections import ControlPlaneSection, LocalSection, NodeSection, StaticPodSection
 from etcd_dr.domain.platforms import ConfigurablePlatform
 from etcd_dr.errors import NodeFault
-from etcd_dr.wiring.platforms import open_nodes
+from etcd_dr.wiring.nodes import open_nodes
 from fakes.clock import FakeClock
 from real.peers.stub_node import StubNode
 

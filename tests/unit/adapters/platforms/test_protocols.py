@@ -16,7 +16,7 @@ from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.platforms import ConfigurablePlatform
 from etcd_dr.ports.control_plane import ControlPlane, FencingNode, FetchingNode, KubeletNode, SchedulingBlocker
 from etcd_dr.ports.kubeadm import KubeadmNode
-from etcd_dr.wiring.platforms import open_nodes
+from etcd_dr.wiring.nodes import open_nodes
 from fakes.control_plane import FakeControlPlane
 from fakes.pod_api import PodApi
 
