@@ -15,16 +15,18 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Mapping
-from typing import ClassVar
+from typing import TYPE_CHECKING, ClassVar
 from urllib.parse import urlsplit
 
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.observation import CertificateRole
 from etcd_dr.domain.nodes.bundled_etcd import format_releases_with
-from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
 from etcd_dr.domain.platforms import load_implementation
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.hints import ShellCommand, hint
+
+if TYPE_CHECKING:  # Commands that inspect no node do not load this module.
+    from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
 
 RENEWAL_HINTS: Mapping[str, str] = {
     "server": "Renew the certificate. Do not restart anything else until it is renewed.",
