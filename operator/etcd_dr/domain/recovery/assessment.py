@@ -199,7 +199,7 @@ class MemberAssessment:
 
     @property
     def is_blank(self) -> bool:
-        """Whether the node is a blank machine, on which kubeadm has to create the member."""
+        """Whether the node is a blank machine, on which the recovery has to set up etcd (see `NodeReport.is_blank`)."""
         return self.report is not None and self.report.is_blank
 
     @property

@@ -46,7 +46,6 @@ from etcd_dr.domain.recovery.store_ownership import observed_members
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.talos.machine_config import StoredConfig
 from etcd_dr.errors import EtcdDrError, Failure, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock, Context, Pause
@@ -131,7 +130,8 @@ class AssessPorts:
     """The data sources for a cluster assessment. A source is None if it is not configured.
 
     `observer` and `connector` must use the same endpoints. If `pause` is None, the assessment does not wait for a
-    leader election to finish. If `compare_members` is None, it does not copy the members' databases.
+    leader election to finish. If `compare_members` is None, the default `evidence_reader` does not copy the
+    members' databases.
     """
 
     context: Context
@@ -144,9 +144,6 @@ class AssessPorts:
     server: DistributionServer | None = None
     journals: Sequence[JournalSource] = ()
     new_nodes: Collection[str] = ()
-    given_names: Mapping[str, str] = field(default_factory=dict)
-    read_talos_configs: Callable[[Catalog | None], Sequence[StoredConfig]] = lambda _: ()
-    read_talos_data: Callable[[AssessmentInput, Assessment], AssessmentInput] | None = None
     compare_members: CompareMembers | None = None
     evidence_reader: EvidenceReader = field(default_factory=EvidenceReader)
 
@@ -186,10 +183,6 @@ def assess_cluster(
     control_plane = ports.control_plane
     archive = ports.archive
     reader = ports.evidence_reader
-    if type(reader) is EvidenceReader and control_plane is not None and control_plane.platform == "talos":
-        from etcd_dr.workflows.talos.assess import TalosEvidenceReader  # noqa: PLC0415
-
-        reader = TalosEvidenceReader(ports.given_names, ports.read_talos_configs, ports.read_talos_data)
     started_at = clock.monotonic()
 
     def query_store(query: Callable[[Archive], ValueT]) -> Callable[[], ProbeResult[ValueT]]:

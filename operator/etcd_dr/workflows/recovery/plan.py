@@ -22,6 +22,7 @@ from etcd_dr.domain.recovery.candidate import (
 from etcd_dr.domain.recovery.new_cluster import quota_usage_by_member
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts, PlanOrigin, extract_plan_facts
 from etcd_dr.domain.recovery.planner import build_plan, choose_candidate, propose_candidates
+from etcd_dr.domain.recovery.planning_rules import planning_rules
 from etcd_dr.domain.recovery.situation import RecoverySituation
 from etcd_dr.domain.recovery.source_choice import (
     LogReadResult,
@@ -31,8 +32,6 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.ports.context import Context
 from etcd_dr.workflows.recovery.assess import AssessmentResult
 from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
-
-_METHODS_NEEDING_COMPANIONS = (RecoveryMethod.RESTORE, RecoveryMethod.REBUILD, RecoveryMethod.REPLACE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +110,8 @@ def plan_recovery(
     """
     selected = chosen or choose_candidate(candidates, options, assessment=result.assessment)
     rejected = [candidate for candidate in candidates if candidate is not selected]
-    needs_files = selected.way in _METHODS_NEEDING_COMPANIONS and not result.assessment.is_talos
+    rules = planning_rules(result.assessment.platform)
+    needs_files = selected.way in rules.methods_restoring_files
     companions = snapshot_with_companions(result, selected) if needs_files else None
     plan = build_plan(
         RecoverySituation(result.assessment, result.catalog, options),
@@ -120,7 +120,7 @@ def plan_recovery(
         alternatives=rejected,
         lost_files=find_lost(companions) if find_lost and companions else NO_MISSING_COMPANIONS,
     )
-    owners = result.assessment.owners if plan.required_nodes else ()
+    owners = rules.find_owners(result.assessment) if plan.required_nodes else ()
     return plan.model_copy(
         update={"pause_first": pause_hints(owners), "afterwards": (*plan.afterwards, *resume_hints(owners))}
     )
