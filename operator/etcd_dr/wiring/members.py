@@ -1,6 +1,6 @@
-"""Builds the connections to a cluster's members and nodes. Connections open on first use.
+"""Builds the connections to a cluster's members. Connections open on first use.
 
-Functions raise ConfigError if the members or nodes that they need are not configured. Imports are deferred, so that
+Functions raise ConfigError if the members that they need are not configured. Imports are deferred, so that
 snapshot commands load only the modules that they use.
 """
 

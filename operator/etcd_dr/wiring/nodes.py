@@ -1,4 +1,7 @@
-"""TODO."""
+"""Opens the nodes of a `control_plane` section.
+
+A platform's module is imported on demand, because the kubernetes library takes about a second to load.
+"""
 
 from __future__ import annotations
 
