@@ -7,7 +7,7 @@ on the same disk, so no network is involved. The two commands alternate, and the
 etcd-dr reads the changes while it fetches the snapshot. It cannot start the SHA-256 checksum until all pages are laid
 out, because the first two pages record the file's size. Writing and examining the pages run in parallel with hashing.
 
-    PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_moments.py [--rounds 3] [--smallest]
+    PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_restore_points.py [--rounds 3] [--smallest]
 """
 
 from __future__ import annotations
