@@ -10,7 +10,6 @@ import pytest
 
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.members.observation import Observation, ProbeResult
-from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     AssessmentInput,
@@ -26,6 +25,7 @@ from etcd_dr.domain.talos.backups import TalosBackupRules
 from etcd_dr.domain.talos.machine_config import MachineConfig, StoredConfig
 from etcd_dr.domain.talos.maintenance import MaintenanceMachine
 from etcd_dr.domain.talos.new_machines import plan_moves
+from etcd_dr.domain.talos.reports import report_from_maintenance
 from etcd_dr.domain.talos.steps import TalosApplyConfig
 from etcd_dr.workflows.snapshots.commit import topology_of
 from fakes.catalog import catalog_of
@@ -63,7 +63,7 @@ def blank(
         stored_configs=tuple(configs),
         **facts,
     )
-    report = ProbeResult(NodeReport.from_maintenance(address, machine))
+    report = ProbeResult(report_from_maintenance(address, machine))
     return NodeInspection(address, f"talos {address}", report, is_new=is_new, given_name=name)
 
 
