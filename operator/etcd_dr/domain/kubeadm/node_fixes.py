@@ -27,7 +27,6 @@ from etcd_dr.domain.kubeadm.steps import (
     StartStoppedKubelet,
     VerifyKubernetes,
 )
-from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.plan import Plan
@@ -59,7 +58,7 @@ def with_node_fixes(plan: Plan, nodes: Iterable[NodeReport], *, now: datetime) -
     if not fixes:
         return plan
     renewed = {fix.step.node for fix in fixes if isinstance(fix.step, RenewCertificates)}
-    if plan.chosen.target != Cause.CERTIFICATE_EXPIRED.value or not get_platform(plan.platform).has_kubelet:
+    if plan.chosen.target != Cause.CERTIFICATE_EXPIRED.value or plan.platform != "static-pod":
         renewed = set()  # kubeadm renews etcd's own certificates only if etcd is a static pod.
     kept = [step for step in plan.steps if not (isinstance(step, steps.ManualStep) and step.node in renewed)]
     manual_steps = tuple(text for text in plan.chosen.manual_steps if text.partition(": ")[0] not in renewed)
