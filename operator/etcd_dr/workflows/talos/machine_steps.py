@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.plan import Plan
@@ -19,6 +18,7 @@ from etcd_dr.domain.talos.methods import bootstrap_obstacle, join_obstacle
 from etcd_dr.domain.talos.new_machines import edit_config_hint
 from etcd_dr.domain.talos.node_state import RECOVERABLE_STATES, SETTLED_STAGES, TalosReport, is_time_synced
 from etcd_dr.domain.talos.peers import check_peers
+from etcd_dr.domain.talos.reports import report_from_talos
 from etcd_dr.domain.talos.steps import (
     TalosApplyConfig,
     TalosBootstrap,
@@ -171,7 +171,7 @@ def _check_installed_node(talos: TalosReport, plan: Plan) -> None:
     """Check what a machine in maintenance mode does not show, while the other nodes still have their data."""
     if plan.source is None:
         return
-    installed = EtcdVersion.parse(NodeReport.from_talos(talos).etcd_version or "")
+    installed = EtcdVersion.parse(report_from_talos(talos).etcd_version or "")
     required = EtcdVersion.parse(plan.source.etcd_version or "")
     if installed is not None and required is not None and installed.major_minor < required.major_minor:
         problem = f"the node has etcd {installed}, which cannot use the data of etcd {required}"

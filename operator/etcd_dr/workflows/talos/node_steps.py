@@ -48,6 +48,7 @@ from etcd_dr.domain.talos.node_state import (
     TalosReport,
     is_time_synced,
 )
+from etcd_dr.domain.talos.reports import report_from_maintenance, report_from_talos
 from etcd_dr.domain.talos.steps import (
     TalosApplyConfig,
     TalosAwaitReady,
@@ -106,11 +107,11 @@ class ReadOnlyTalosNode:
         call_deadline = min(deadline / 3, self.call_deadline)
         try:
             with closing(self.fleet.open(self.name)) as node:
-                return NodeReport.from_talos(read_talos_report(node, name=self.name, deadline=call_deadline))
+                return report_from_talos(read_talos_report(node, name=self.name, deadline=call_deadline))
         except TlsRefused:
             # In maintenance mode, the certificate is self-signed. A node of another cluster rejects this request too.
             with suppress(EtcdError), closing(self.fleet.open_maintenance(self.name)) as api:
-                return NodeReport.from_maintenance(self.name, api.inspect(deadline=call_deadline))
+                return report_from_maintenance(self.name, api.inspect(deadline=call_deadline))
             raise
 
 
@@ -217,14 +218,14 @@ def _check_new_members(reports: Sequence[TalosReport], step: TalosPreflight, exe
         if source.kind != "snapshot":  # The planner compares only the version of a snapshot with the nodes.
             required = EtcdVersion.parse(source.etcd_version or "") or required
     else:
-        peers = [NodeReport.from_talos(talos) for talos in reports if talos not in receivers]
+        peers = [report_from_talos(talos) for talos in reports if talos not in receivers]
         size_bytes = max((peer.data.database_bytes or 0 for peer in peers if peer.data is not None), default=0)
         required = min(filter(None, (EtcdVersion.parse(peer.etcd_version or "") for peer in peers)), default=None)
     for talos in receivers:
         if problem := join_obstacle(talos, source_bytes=size_bytes):
             next_step = "Free disk space, or give the node a larger disk. Nothing has been changed yet."
             raise NodeFault(problem, subject=talos.address, next_step=next_step)
-        installed = EtcdVersion.parse(NodeReport.from_talos(talos).etcd_version or "")
+        installed = EtcdVersion.parse(report_from_talos(talos).etcd_version or "")
         if installed is not None and required is not None and installed.major_minor < required.major_minor:
             raise NodeFault(
                 f"the node has etcd {installed}, which cannot use the data of etcd {required.major}.{required.minor}",
