@@ -24,18 +24,13 @@ from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, 
 from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.domain.nodes.expectations import ControlPlaneFacts
-from etcd_dr.domain.nodes.owners import OwningController
-from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.pods.statefulset import StatefulSetReport
 from etcd_dr.domain.recovery.record_samples import RecordSample
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.registered_api_servers import RegisteredApiServer
 from etcd_dr.domain.snapshots.revision_bump import WrittenRevisions, revisions_between
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
-from etcd_dr.domain.talos.maintenance import MaintenanceMachine
-from etcd_dr.domain.talos.node_state import TalosReport
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.errors import AccessDenied, TlsRefused
 from etcd_dr.hints import ShellCommand, hint
@@ -194,10 +189,6 @@ class MemberAssessment:
         return self.report.etcd if self.report else None
 
     @property
-    def maintenance(self) -> MaintenanceMachine | None:
-        return self.node_state.value.maintenance if self.node_state.value else None
-
-    @property
     def is_blank(self) -> bool:
         """Whether the node is a blank machine, on which the recovery has to set up etcd (see `NodeReport.is_blank`)."""
         return self.report is not None and self.report.is_blank
@@ -245,10 +236,6 @@ class MemberAssessment:
     @property
     def data(self) -> DataState | None:
         return self.report.data if self.report else None
-
-    @property
-    def talos(self) -> TalosReport | None:
-        return self.node_state.value.talos if self.node_state.value else None
 
     @property
     def written_at(self) -> datetime | None:
@@ -442,31 +429,6 @@ class Assessment:
         return "the members have conflicting data" if self.data_conflict else ""
 
     @property
-    def is_talos(self) -> bool:
-        return get_platform(self.platform).has_machine_api
-
-    @property
-    def owners(self) -> tuple[OwningController, ...]:
-        states = (member.node_state.value for member in self.members)
-        return next((state.owners for state in states if state is not None and state.owners), ())
-
-    @property
-    def pods(self) -> StatefulSetReport | None:
-        states = (member.node_state.value for member in self.members)
-        return next((state.pods for state in states if state is not None and state.pods is not None), None)
-
-    def format_command(self, command: str, member: MemberAssessment) -> str:
-        if self.pods is None:
-            return command
-        serving = (other.node for other in self.members if other.verdict is MemberVerdict.HEALTHY and other.node)
-        return self.pods.fill_placeholders(command, pod=member.node or "POD", serving=next(serving, "POD"))
-
-    @property
-    def cluster_id_label(self) -> str:
-        """The display label for `cluster_id`. Talos does not expose etcd's cluster ID, so a derived ID is used."""
-        return "cluster ID (derived from the Talos CA, not reported by etcd)" if self.is_talos else "etcd cluster ID"
-
-    @property
     def voters(self) -> tuple[MemberAssessment, ...]:
         return tuple(member for member in self.members if member.is_voter)
 
@@ -555,10 +517,6 @@ class NodeInspection:
     is_new: bool = False
     given_name: str = ""
     """The name in `--new-node`, if the platform names its nodes after their addresses."""
-
-    @property
-    def maintenance(self) -> MaintenanceMachine | None:
-        return self.node_state.value.maintenance if self.node_state.value else None
 
     @property
     def is_new_machine(self) -> bool:
