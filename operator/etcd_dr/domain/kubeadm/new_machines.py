@@ -9,6 +9,8 @@ from etcd_dr.domain.snapshots.file_coverage import missing_identity_files
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.hints import hint
 
+JOIN_EFFECT = "run kubeadm join, and replicate the data from the leader"
+
 
 class KubeadmNewMachineRules(NewMachineRules):
     def not_blank_reason(self, node: NodeReport) -> str:
@@ -16,8 +18,6 @@ class KubeadmNewMachineRules(NewMachineRules):
 
 
 IMPLEMENTATION = KubeadmNewMachineRules()
-
-JOIN_EFFECT = "run kubeadm join, and replicate the data from the leader"
 
 
 def new_identity_warning(files_snapshot: Snapshot, node: str) -> str:

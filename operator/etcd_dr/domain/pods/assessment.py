@@ -35,6 +35,7 @@ def find_owners(assessment: Assessment) -> tuple[OwningController, ...]:
 
 
 class PodAssessmentRules(AssessmentRules):
+    inspection_timeout_seconds = 90.0  # The utility pod may need to pull an image and attach a volume.
     surviving_data_hint = choose_survivor_hint("a Released volume or a member")
 
     def explain_missing_data(self, node: NodeReport, data: DataState) -> str:

@@ -24,6 +24,8 @@ from etcd_dr.hints import ShellCommand, hint
 class AssessmentRules:
     """Interprets a platform's evidence. The defaults assume direct access to etcd, and a shell on each node."""
 
+    inspection_timeout_seconds: ClassVar[float] = 30.0
+    """The timeout for inspecting one node, including the login."""
     cluster_id_label: ClassVar[str] = "etcd cluster ID"
     """The display label for `Assessment.cluster_id`."""
     surviving_data_hint: ClassVar[str] = (

@@ -25,7 +25,6 @@ from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.members.observation import NOT_PROBED, Observation, ProbeResult
 from etcd_dr.domain.members.quorum import may_be_electing
 from etcd_dr.domain.nodes.distributions import DistributionServer
-from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
@@ -36,6 +35,7 @@ from etcd_dr.domain.recovery.assessment import (
     NodeInspection,
     UserDeclaration,
 )
+from etcd_dr.domain.recovery.assessment_rules import assessment_rules
 from etcd_dr.domain.recovery.assessor import assess
 from etcd_dr.domain.recovery.divergence import plan_hash_request
 from etcd_dr.domain.recovery.past_failures import PastRecovery, find_member_faults, with_recorded_damage
@@ -181,6 +181,7 @@ def assess_cluster(
     absent = absent or AbsentMachines()
     clock = ports.context.clock
     control_plane = ports.control_plane
+    platform = control_plane.platform if control_plane else ""
     archive = ports.archive
     reader = ports.evidence_reader
     started_at = clock.monotonic()
@@ -197,7 +198,7 @@ def assess_cluster(
             clock=clock,
         )
 
-    node_timeout = get_platform(control_plane.platform if control_plane else "").inspection_timeout_seconds
+    node_timeout = assessment_rules(platform).inspection_timeout_seconds
     timeout_failure = Failure("etcd-dr.silent", f"no response within {node_timeout:g} s")
 
     def query_node(node: InspectableNode) -> Callable[[], ProbeResult[NodeReport]]:
@@ -252,7 +253,7 @@ def assess_cluster(
 
     gathered = AssessmentInput(
         cluster=cluster,
-        platform=control_plane.platform if control_plane else "",
+        platform=platform,
         at=clock.now(),
         observation=observation,
         inspections=inspected_nodes,
