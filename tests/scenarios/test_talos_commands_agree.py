@@ -21,6 +21,7 @@ from etcd_dr.domain.talos.node_state import (
     is_time_synced,
 )
 from etcd_dr.domain.talos.observation import TalosObservation
+from etcd_dr.domain.talos.reports import talos_report
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.workflows.nodes.examine import EtcdCheckOptions
 from etcd_dr.workflows.recovery.assess import AssessPorts, assess_cluster
@@ -101,8 +102,10 @@ def test_commands_agree_about_a_damaged_cluster() -> None:
     results = CommandResults.collect(damaged_fleet())
     second = results.member(NODE_2)
     third = results.member(NODE_3)
-    assert second.talos is not None
-    assert third.talos is not None
+    second_talos = talos_report(second.report)
+    third_talos = talos_report(third.report)
+    assert second_talos is not None
+    assert third_talos is not None
 
     # The cluster has quorum.
     assert results.doctor.has_quorum
@@ -120,15 +123,15 @@ def test_commands_agree_about_a_damaged_cluster() -> None:
     assert third.verdict is MemberVerdict.WIPED
     assert not third.has_data
     assert results.node(NODE_3).etcd.state in RECOVERABLE_STATES
-    assert third.talos.etcd.state in RECOVERABLE_STATES
+    assert third_talos.etcd.state in RECOVERABLE_STATES
 
     # Its clock is not synchronized.
     assert results.doctor_findings["node.clock_unsynced"] == NODE_3
-    assert is_time_synced(third.talos.time_status.value) is False
+    assert is_time_synced(third_talos.time_status.value) is False
 
     # Wiping it would erase two partitions.
     assert results.node(NODE_3).wipe_labels == ("EPHEMERAL", "ETCD")
-    assert third.talos.wipe_labels == ("EPHEMERAL", "ETCD")
+    assert third_talos.wipe_labels == ("EPHEMERAL", "ETCD")
 
     # The second member would remove the other members when it restarts.
     assert results.doctor_findings["etcd.forces_new_cluster"] == NODE_2
@@ -137,7 +140,7 @@ def test_commands_agree_about_a_damaged_cluster() -> None:
 
     # Its disk and its database are full.
     assert results.doctor_findings["node.disk"] == NODE_2
-    assert find_disk_shortages(second.talos, source_bytes=1 << 30, is_wiped=False)
+    assert find_disk_shortages(second_talos, source_bytes=1 << 30, is_wiped=False)
     assert results.doctor_findings["alarm.nospace"] == "talos-2"
     assert results.health_findings["alarm.nospace"] == "talos-2"
     assert second.alarms == ("NOSPACE",)
