@@ -10,7 +10,7 @@ from etcd_dr.domain.nodes.platforms import Platform
 
 
 class K3sPlatform(Platform):
-    """The k3s platform, where etcd is embedded in the server and k3s determines its version and settings."""
+    """The advice for k3s, where etcd is embedded in the server and k3s determines its version and settings."""
 
     distribution = "k3s"
     supports_any_etcd_version = False

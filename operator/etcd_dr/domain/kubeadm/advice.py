@@ -48,14 +48,11 @@ class KubeadmControlPlaneAdvice(Platform):
 
 
 class StaticPodPlatform(KubeadmControlPlaneAdvice):
-    """A platform that runs etcd as a static pod.
+    """The advice for etcd that runs as a static pod.
 
     Its etcdctl commands run in the etcd container and use kubeadm's certificates.
     """
 
-    # A node is slow while its control plane restarts. SSH detects a node that is down without this timeout.
-    inspection_timeout_seconds = 90.0
-    has_kubelet = True
     accepts_new_nodes = True
     distribution = "Kubernetes"
     timings: ClassVar[Mapping[str, float]] = {"fence_seconds": 6, "stop_seconds": 8, "start_seconds": 4}

@@ -9,7 +9,7 @@ from etcd_dr.domain.nodes.platforms import Platform
 
 
 class LocalPlatform(Platform):
-    """A platform that runs etcd as processes on the local machine, for demos and tests."""
+    """The advice for etcd that runs as processes on the local machine, for demos and tests."""
 
     uses_local_files = True
     timings: ClassVar[Mapping[str, float]] = {

@@ -1,14 +1,11 @@
-"""Capabilities, commands and hints for the platforms that run etcd, with one class per platform.
+"""The commands and hints that etcd-dr suggests on each platform.
 
-Callers check a platform's attributes instead of its name, so they need no changes when a platform is added. Node
-operations are in adapters/nodes.
+A platform overrides the defaults in `domain/<platform>/advice.py`.
 
 Commands are shell-quoted, with independent commands on separate lines. Use `ShellCommand` or `fill_hint` to include
 them in a hint.
 
-Restart commands can hang, so they are wrapped in timeout(1) when run on a node. talosctl has no restart timeout and
-runs on the user's machine, which may lack timeout(1) (macOS, for example). The `RESTART_KUBELET` hint therefore tells
-the user how long to wait.
+Restart commands can hang, so they are wrapped in timeout(1) when run on a node.
 """
 
 from __future__ import annotations
@@ -40,12 +37,11 @@ RENEWAL_HINTS: Mapping[str, str] = {
 
 
 class Platform:
-    """The base class for platforms. Its defaults assume that etcd runs as either a static pod or a systemd unit."""
+    """The commands and hints for a platform, and the facts that hints and estimates depend on.
 
-    has_kubelet: ClassVar[bool] = False
-    """Whether the kubelet runs etcd and kube-apiserver as static pods, as on kubeadm."""
-    has_machine_api: ClassVar[bool] = False
-    """Whether nodes are managed through the Talos API instead of a shell. That API omits the etcd cluster ID."""
+    The defaults assume that etcd runs as either a static pod or a systemd unit.
+    """
+
     distribution: ClassVar[str] = ""
     """The distribution that includes etcd, as a key of `RELEASES_BY_DISTRIBUTION`. Empty for standalone etcd."""
     runs_inside_kubernetes: ClassVar[bool] = False
@@ -56,13 +52,6 @@ class Platform:
     """Whether `etcd-dr restore --new-node` can add a blank machine to a running cluster."""
     uses_local_files: ClassVar[bool] = False
     """Whether etcd runs on the local machine and can use the restored files without a transfer."""
-    recreates_members: ClassVar[bool] = False
-    """Whether the platform automatically restarts a member on an empty disk after the old disk is lost.
-
-    Blocking pod scheduling prevents this.
-    """
-    inspection_timeout_seconds: ClassVar[float] = 30.0
-    """The timeout for inspecting one node during a recovery, including the login."""
     reload_command: ClassVar[str] = ""
     timings: ClassVar[Mapping[str, float]] = {}
     """Overrides for the default durations and transfer rates in recovery time estimates."""
@@ -206,7 +195,7 @@ class Platform:
 
 
 class _UnconfiguredPlatform(Platform):
-    """The fallback platform for a cluster with no configured nodes."""
+    """The advice for a cluster with no configured nodes."""
 
     supports_doctor = False
 

@@ -1,4 +1,4 @@
-"""Immutable results of inspecting control-plane nodes through a shell or the Talos machine API.
+"""Immutable results of inspecting control-plane nodes through a shell or a platform's API.
 
 Unknown values (None, `NOT_PROBED` or empty) are distinct from values known to be absent. Paths refer to the node's file
 system, and settings are keyed by etcd flag name. Times are timezone-aware UTC and come from this machine's clock unless
@@ -19,18 +19,13 @@ from etcd_dr.domain.members.observation import NOT_PROBED, ClockReading, ProbeRe
 from etcd_dr.domain.nodes.api_server_setup import ApiServerSetup
 from etcd_dr.domain.nodes.etcd import ConfigFileFault, DataState, LaunchConfig, MissingDisk
 from etcd_dr.domain.nodes.misplaced_manifests import choose_manifest
-from etcd_dr.domain.nodes.owners import OwningController
-from etcd_dr.domain.pods.statefulset import StatefulSetReport
 from etcd_dr.domain.stored_membership import StoredMembers, raft_members_in_log
-from etcd_dr.domain.talos.maintenance import MaintenanceMachine
-from etcd_dr.domain.talos.node_state import DATA_DIRECTORY, TalosReport, mapping_or_empty, talos_launch
 from etcd_dr.errors import Failure
 from etcd_dr.hints import ROOT_SHELL, ShellCommand, hint
 
 if TYPE_CHECKING:
     from cryptography import x509
 
-_IMAGE_TAG = re.compile(r":v?(\d+\.\d+\.\d+[^@]*)")
 _SHELL_METACHARACTERS = frozenset(";|&<>$*^")
 # These programs are often installed in /usr/local/bin, which sudo's secure_path lacks on RHEL.
 _LOCALLY_INSTALLED_PROGRAM = re.compile(r"(?<![\w/.-])(crictl|etcdctl|etcdutl|kubeadm|kubectl) ")
@@ -186,6 +181,8 @@ class NodeReport:
     is_running: bool | None = None
     process_uid: int | None = None
     unit: UnitState | None = None
+    reported_restarts: int | None = None
+    """The number of restarts of etcd, if it comes from an API instead of `unit` or `containers`."""
     log_tail: tuple[str, ...] = ()
     writers: Mapping[str, bool] = field(default_factory=dict)
     """Whether each etcd client, such as kube-apiserver, is running. A recovery stops the clients in this order."""
@@ -230,56 +227,13 @@ class NodeReport:
     not_blank_reason: str = ""
     """The reason why a machine without an etcd manifest is not blank."""
 
-    # Platform-specific details
-    talos: TalosReport | None = None
-    maintenance: MaintenanceMachine | None = None
-    """Set instead of `talos` if the machine is in Talos maintenance mode."""
-    pods: StatefulSetReport | None = None
-    owners: tuple[OwningController, ...] = ()
+    platform_details: object = None
+    """Further results, which only the platform's own package interprets, in `domain/<platform>/reports.py`."""
 
     @property
     def is_reachable(self) -> bool:
         """Whether the node responded to at least part of the inspection."""
         return self.failure is None or bool(self.hostname)
-
-    @classmethod
-    def from_talos(cls, talos: TalosReport) -> NodeReport:
-        """Convert Talos API results to a platform-independent report.
-
-        If a query failed, the corresponding fields are left unset, and `unknown_reason` contains the error.
-
-        The etcd cluster ID is left unset because Talos does not report it. An ID derived from the cluster's CA would
-        not change after a recovery, so it could not distinguish old data from restored data.
-        """
-        launch = talos.launch
-        mount = talos.mount(DATA_DIRECTORY if talos.has_etcd_volume else "/var")
-        image = _IMAGE_TAG.search(str(mapping_or_empty(talos.etcd_spec.value).get("image") or ""))
-        return cls(
-            talos.address,
-            is_running=talos.etcd.state in ("Running", "Stopping") if talos.etcd.state else None,
-            etcd=launch,
-            etcd_version=image[1] if image and launch is not None else None,
-            data=talos.data_directory.value,
-            disk=DiskSpace(mount.available_bytes, mount.size_bytes) if mount is not None else None,
-            log_tail=tuple((talos.etcd_log.value or "").splitlines()),
-            unknown_reason="; ".join(talos.problems),
-            clock=talos.clock.value,
-            talos=talos,
-        )
-
-    @classmethod
-    def from_maintenance(cls, name: str, machine: MaintenanceMachine, *, is_moved: bool = False) -> NodeReport:
-        """Describe a machine in Talos maintenance mode as an empty node, with the member that it would run.
-
-        If `is_moved` is set, `name` is the static address that the machine takes with its configuration.
-        """
-        return cls(
-            name,
-            is_running=False,
-            etcd=talos_launch(name, [name.strip("[]")] if is_moved else [machine.host]),
-            data=DataState(DATA_DIRECTORY, exists=False),
-            maintenance=machine,
-        )
 
     @property
     def problem(self) -> str:
@@ -332,8 +286,8 @@ class NodeReport:
         container = self.container("etcd") if self.expects_etcd_pod else None
         if container is not None:
             return container.attempt
-        if self.pods is not None:
-            return int(self.pods.status(self.name).get("restartCount", 0))
+        if self.reported_restarts is not None:
+            return self.reported_restarts
         return self.unit.restarts if self.unit is not None else 0
 
     def command(self, command: str) -> str:

@@ -11,14 +11,12 @@ from etcd_dr.hints import ShellCommand, hint
 
 
 class StatefulSetPlatform(Platform):
-    """A platform that runs etcd as a StatefulSet.
+    """The advice for etcd that runs as a StatefulSet.
 
     Its etcdctl commands run in a pod and take their TLS settings from the pod's ETCDCTL_* environment variables.
     """
 
     runs_inside_kubernetes = True
-    recreates_members = True
-    inspection_timeout_seconds = 90.0  # The utility pod may need to pull an image and attach a volume.
     timings: ClassVar[Mapping[str, float]] = {
         "place_bytes_per_second": 15e6,
         "fence_seconds": 0,

@@ -9,7 +9,7 @@ from etcd_dr.domain.nodes.distributions import RKE2, DistributionServer
 
 
 class Rke2Platform(K3sPlatform):
-    """The RKE2 platform. Unlike on k3s, etcd keeps running when the server's systemd unit is stopped."""
+    """The advice for RKE2. Unlike on k3s, etcd keeps running when the server's systemd unit is stopped."""
 
     distribution = "RKE2"
     settings_location = "etcd-arg in /etc/rancher/rke2/config.yaml"

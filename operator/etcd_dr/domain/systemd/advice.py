@@ -9,7 +9,7 @@ from etcd_dr.domain.kubeadm.advice import KubeadmControlPlaneAdvice
 
 
 class SystemdPlatform(KubeadmControlPlaneAdvice):
-    """A platform that runs etcd as a systemd unit.
+    """The advice for etcd that runs as a systemd unit.
 
     Its etcdctl commands take their TLS settings from the ETCDCTL_* environment variables.
     """

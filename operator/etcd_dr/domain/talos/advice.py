@@ -18,17 +18,17 @@ RESTART_KUBELET = hint(
 )
 """A hint fragment with the command that restarts the kubelet on Talos, and what to do if it hangs.
 
-Talos completes the restart only while the client stays connected (machined/pkg/system/system.go, APIRestart).
+Talos completes the restart only while the client stays connected (machined/pkg/system/system.go, APIRestart). talosctl
+has no restart timeout and runs on the user's machine, which may lack timeout(1), so the hint says how long to wait.
 """
 
 
 class TalosPlatform(Platform):
-    """The Talos platform, which runs etcd as a system service.
+    """The advice for Talos, which runs etcd as a system service.
 
     If the Talos API does not support an etcd operation, the corresponding hint suggests an alternative.
     """
 
-    has_machine_api = True
     distribution = "Talos"
     supports_any_etcd_version = False
     settings_location = "cluster.etcd.extraArgs in the machine configuration (`talosctl -n NODE edit machineconfig`)"

@@ -14,11 +14,13 @@ _IMAGE_TAG = re.compile(r":v?(\d+\.\d+\.\d+[^@]*)")
 
 
 def talos_report(node: NodeReport | None) -> TalosReport | None:
-    return node.talos if node is not None else None
+    details = node.platform_details if node is not None else None
+    return details if isinstance(details, TalosReport) else None
 
 
 def maintenance_machine(node: NodeReport | None) -> MaintenanceMachine | None:
-    return node.maintenance if node is not None else None
+    details = node.platform_details if node is not None else None
+    return details if isinstance(details, MaintenanceMachine) else None
 
 
 def report_from_talos(talos: TalosReport) -> NodeReport:
@@ -42,7 +44,7 @@ def report_from_talos(talos: TalosReport) -> NodeReport:
         log_tail=tuple((talos.etcd_log.value or "").splitlines()),
         unknown_reason="; ".join(talos.problems),
         clock=talos.clock.value,
-        talos=talos,
+        platform_details=talos,
     )
 
 
@@ -56,9 +58,9 @@ def report_from_maintenance(name: str, machine: MaintenanceMachine, *, is_moved:
         is_running=False,
         etcd=talos_launch(name, [name.strip("[]")] if is_moved else [machine.host]),
         data=DataState(DATA_DIRECTORY, exists=False),
-        maintenance=machine,
+        platform_details=machine,
     )
 
 
 def with_maintenance_machine(node: NodeReport, machine: MaintenanceMachine) -> NodeReport:
-    return replace(node, maintenance=machine)
+    return replace(node, platform_details=machine)

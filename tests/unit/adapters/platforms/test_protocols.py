@@ -62,8 +62,8 @@ def test_fake_has_the_protocols_of_the_adapter(control_plane: ControlPlane) -> N
     assert optional_protocols(fake) == optional_protocols(control_plane) - PROTOCOLS_WITHOUT_A_FAKE
 
 
-def test_planner_expects_the_protocols_of_the_adapter(control_plane: ControlPlane) -> None:
+def test_advice_matches_the_protocols_of_the_adapter(control_plane: ControlPlane) -> None:
     platform = get_platform(control_plane.platform)
 
-    assert not platform.has_kubelet or isinstance(control_plane.nodes[0], KubeletNode)
-    assert platform.recreates_members is isinstance(control_plane, SchedulingBlocker)
+    assert platform.accepts_new_nodes is isinstance(control_plane.nodes[0], KubeadmNode)
+    assert platform.runs_inside_kubernetes is isinstance(control_plane, SchedulingBlocker)
