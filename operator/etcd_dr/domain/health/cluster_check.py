@@ -12,7 +12,7 @@ from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
 from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, Observation, ProbeResult
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, evaluate_quorum
-from etcd_dr.domain.nodes.platforms import Platform, get_platform
+from etcd_dr.domain.nodes.platforms import PlatformAdvice, get_platform
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.thresholds import Thresholds
 
@@ -53,7 +53,7 @@ class ClusterCheck:
         return evaluate_quorum(self.view, is_local_fault=is_local_fault, inspect_command=inspect_command)
 
     @property
-    def commands(self) -> Platform:
+    def commands(self) -> PlatformAdvice:
         return get_platform(self.platform)
 
     @property

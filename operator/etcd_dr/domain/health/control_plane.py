@@ -12,7 +12,7 @@ from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.members.urls import url_host_port
-from etcd_dr.domain.nodes.platforms import Platform, get_platform
+from etcd_dr.domain.nodes.platforms import PlatformAdvice, get_platform
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.errors import Failure, MemberTimeout
 
@@ -104,7 +104,7 @@ class HostsObservation(ControlPlaneObservation):
         return None if verdict is QuorumVerdict.CANNOT_TELL else verdict.has_quorum
 
     @property
-    def commands(self) -> Platform:
+    def commands(self) -> PlatformAdvice:
         return get_platform(self.platform)
 
     def find_node_name(self, client_url: str, member_name: str | None) -> str | None:

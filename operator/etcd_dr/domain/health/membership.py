@@ -26,11 +26,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.nodes.platforms import Platform
+from etcd_dr.domain.nodes.platforms import PlatformAdvice
 from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
 from etcd_dr.hints import ShellCommand, hint
 
-_GENERIC_PLATFORM = Platform()
+_GENERIC_ADVICE = PlatformAdvice()
 _CORRECTED_AT_STARTUP = hint(
     "etcd 3.6 corrects the membership record when a member starts. To check whether the record was corrected, take "
     "a new snapshot:",
@@ -64,7 +64,7 @@ def membership_advice(
     *,
     owner: str,
     version: EtcdVersion | None,
-    platform: Platform = _GENERIC_PLATFORM,
+    platform: PlatformAdvice = _GENERIC_ADVICE,
 ) -> tuple[MembershipAdvice, ...]:
     """Return advice for repairing incorrect membership records in a member's database.
 
@@ -87,7 +87,7 @@ def membership_advice(
     return tuple(advice)
 
 
-def _remove_stale_members_hint(minor: tuple[int, int], platform: Platform) -> str:
+def _remove_stale_members_hint(minor: tuple[int, int], platform: PlatformAdvice) -> str:
     """Return a hint for removing stale members from the database on the given etcd version.
 
     When etcd 3.6 removes a member, it also deletes the member from the v2 store, and crashes if the v2 store has no
@@ -124,11 +124,11 @@ def _remove_stale_members_hint(minor: tuple[int, int], platform: Platform) -> st
     )
 
 
-def _releases_with_fix(platform: Platform) -> str:
+def _releases_with_fix(platform: PlatformAdvice) -> str:
     return f"etcd 3.5.26 or a later 3.5 release{platform.releases_with('3.5.26')}"
 
 
-def _restart_twice_hint(platform: Platform) -> str:
+def _restart_twice_hint(platform: PlatformAdvice) -> str:
     return hint(
         f"Before you upgrade to etcd 3.6, restart each member with {_releases_with_fix(platform)}, one member at a "
         "time.",

@@ -16,7 +16,7 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.members.member_records import DATABASE, FILES, MemberRecords
 from etcd_dr.domain.nodes.etcd import SettingsBySource
-from etcd_dr.domain.nodes.platforms import Platform
+from etcd_dr.domain.nodes.platforms import PlatformAdvice
 from etcd_dr.domain.nodes.releases import MinorVersion, UpgradeTarget, format_minor, minors_between
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -141,7 +141,7 @@ class UpgradeFacts:
     target: UpgradeTarget
     running: EtcdVersion
     members: Sequence[MemberUpgradeFacts]
-    platform: Platform
+    platform: PlatformAdvice
     requested_version: str = ""
     is_patch_known: bool = True
     cluster: ClusterCheck | None = None

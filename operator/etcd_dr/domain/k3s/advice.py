@@ -6,10 +6,10 @@ import shlex
 from typing import ClassVar
 
 from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
-from etcd_dr.domain.nodes.platforms import Platform
+from etcd_dr.domain.nodes.platforms import PlatformAdvice
 
 
-class K3sPlatform(Platform):
+class K3sPlatform(PlatformAdvice):
     """The advice for k3s, where etcd is embedded in the server and k3s determines its version and settings."""
 
     distribution = "k3s"

@@ -8,7 +8,7 @@ from typing import ClassVar
 
 from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
 from etcd_dr.domain.members.observation import CertificateRole
-from etcd_dr.domain.nodes.platforms import RENEWAL_HINTS, Platform, new_node_command
+from etcd_dr.domain.nodes.platforms import RENEWAL_HINTS, PlatformAdvice, new_node_command
 from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
 from etcd_dr.hints import ShellCommand, hint
 
@@ -27,7 +27,7 @@ _RESTART_COMPONENTS = (
 )
 
 
-class KubeadmControlPlaneAdvice(Platform):
+class KubeadmControlPlaneAdvice(PlatformAdvice):
     """The advice for a Kubernetes control plane that kubeadm has set up, however etcd is started."""
 
     def restart_api_server_command(self, node: NodeReport) -> str:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import ClassVar
 
-from etcd_dr.domain.nodes.platforms import Platform
+from etcd_dr.domain.nodes.platforms import PlatformAdvice
 
 
-class LocalPlatform(Platform):
+class LocalPlatform(PlatformAdvice):
     """The advice for etcd that runs as processes on the local machine, for demos and tests."""
 
     uses_local_files = True

@@ -36,7 +36,7 @@ RENEWAL_HINTS: Mapping[str, str] = {
 }
 
 
-class Platform:
+class PlatformAdvice:
     """The commands and hints for a platform, and the facts that hints and estimates depend on.
 
     The defaults assume that etcd runs as either a static pod or a systemd unit.
@@ -194,14 +194,14 @@ class Platform:
         return f"{RENEWAL_HINTS[role]} See `etcd-dr docs runbooks/certificates`."
 
 
-class _UnconfiguredPlatform(Platform):
+class _UnconfiguredAdvice(PlatformAdvice):
     """The advice for a cluster with no configured nodes."""
 
     supports_doctor = False
 
 
-def get_platform(name: str) -> Platform:
-    return load_implementation(name, "advice", Platform) if name else _UnconfiguredPlatform()
+def get_platform(name: str) -> PlatformAdvice:
+    return load_implementation(name, "advice", PlatformAdvice) if name else _UnconfiguredAdvice()
 
 
 def new_node_command(name: str = "NAME") -> ShellCommand:
@@ -217,3 +217,6 @@ def show_certificate_command(url: str) -> str:
 def endpoint_host(endpoint: str) -> str:
     text = endpoint if "://" in endpoint else f"//{endpoint}"
     return urlsplit(text).hostname or endpoint
+
+
+Platform = PlatformAdvice

@@ -6,11 +6,11 @@ import shlex
 from collections.abc import Mapping
 from typing import ClassVar
 
-from etcd_dr.domain.nodes.platforms import Platform
+from etcd_dr.domain.nodes.platforms import PlatformAdvice
 from etcd_dr.hints import ShellCommand, hint
 
 
-class StatefulSetPlatform(Platform):
+class StatefulSetPlatform(PlatformAdvice):
     """The advice for etcd that runs as a StatefulSet.
 
     Its etcdctl commands run in a pod and take their TLS settings from the pod's ETCDCTL_* environment variables.

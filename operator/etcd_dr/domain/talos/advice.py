@@ -7,7 +7,7 @@ from typing import ClassVar
 
 from etcd_dr.domain.members.observation import CertificateRole
 from etcd_dr.domain.nodes.bundled_etcd import TALOS_RELEASES
-from etcd_dr.domain.nodes.platforms import RENEWAL_HINTS, Platform, endpoint_host
+from etcd_dr.domain.nodes.platforms import RENEWAL_HINTS, PlatformAdvice, endpoint_host
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 
@@ -23,7 +23,7 @@ has no restart timeout and runs on the user's machine, which may lack timeout(1)
 """
 
 
-class TalosPlatform(Platform):
+class TalosPlatform(PlatformAdvice):
     """The advice for Talos, which runs etcd as a system service.
 
     If the Talos API does not support an etcd operation, the corresponding hint suggests an alternative.

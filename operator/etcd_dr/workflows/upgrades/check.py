@@ -15,7 +15,7 @@ from etcd_dr.domain.health.upgrade_facts import (
     UpgradeFacts,
 )
 from etcd_dr.domain.members.member_records import DATABASE
-from etcd_dr.domain.nodes.platforms import Platform
+from etcd_dr.domain.nodes.platforms import PlatformAdvice
 from etcd_dr.domain.nodes.releases import UpgradeTarget
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.snapshot import UPGRADE_REASON
@@ -76,7 +76,12 @@ def check_cluster(
 
 
 def check_file(
-    target_release: UpgradeTarget, member: MemberUpgradeFacts, *, name: str, requested_version: str, commands: Platform
+    target_release: UpgradeTarget,
+    member: MemberUpgradeFacts,
+    *,
+    name: str,
+    requested_version: str,
+    commands: PlatformAdvice,
 ) -> UpgradeReport:
     """Check an upgrade against a snapshot or a data directory. `name` identifies the cluster in the report.
 

@@ -21,7 +21,7 @@ from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated, upgr
 from etcd_dr.domain.health.membership import membership_advice
 from etcd_dr.domain.health.upgrade_facts import DATABASE_MEMBERSHIP_SINCE, UpgradeFacts
 from etcd_dr.domain.members.cluster_view import ListedMember
-from etcd_dr.domain.nodes.platforms import Platform
+from etcd_dr.domain.nodes.platforms import PlatformAdvice
 from etcd_dr.domain.nodes.releases import format_minor, parse_minor
 from etcd_dr.domain.nodes.removed_settings import serves_v2
 from etcd_dr.domain.snapshots.manifest import Manifest
@@ -41,7 +41,7 @@ _UNFINISHED_DOWNGRADE = FindingCode(
 )
 
 
-def describe_downgrade(target: str, *, running: EtcdVersion | None, commands: Platform) -> RuleMatch:
+def describe_downgrade(target: str, *, running: EtcdVersion | None, commands: PlatformAdvice) -> RuleMatch:
     """Return a rule match that describes an unfinished downgrade to the version `target`.
 
     If the running etcd version is unknown, the downgrade is assumed to prevent members from restarting.
@@ -196,7 +196,7 @@ _LEARNER = FindingCode(
 
 
 def _describe_stale_records(
-    records: tuple[MisrecordedMember, ...], *, owner: str, running: EtcdVersion | None, commands: Platform
+    records: tuple[MisrecordedMember, ...], *, owner: str, running: EtcdVersion | None, commands: PlatformAdvice
 ) -> Iterator[RuleMatch]:
     for advice in membership_advice(records, owner=owner, version=running, platform=commands):
         if advice.kind is not ActualRole.LEARNER:  # Learners are reported as `member.never_votes`.
@@ -303,7 +303,7 @@ _V2_CONTENT = FindingCode(
 )
 
 
-def _describe_v2_content(paths: tuple[str, ...], commands: Platform) -> RuleMatch:
+def _describe_v2_content(paths: tuple[str, ...], commands: PlatformAdvice) -> RuleMatch:
     # Users and roles are stored outside the key space, so `etcdctl rm` cannot delete them.
     auth_commands = {"/2/users": "user remove NAME", "/2/roles": "role remove NAME"}
     delete = auth_commands.get(paths[0]) or f"rm --recursive {shlex.quote(paths[0])}"
