@@ -37,7 +37,7 @@ from etcd_dr.domain.clock_skew import format_table_age, format_time_ago, is_in_f
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.findings.member_files import describe_downgrade
 from etcd_dr.domain.health.membership import membership_advice
-from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts, Manifest
@@ -282,7 +282,7 @@ def _database_warnings_page(invocation: Invocation, manifest: Manifest) -> Page:
     database = manifest.database
     owner = source.member_name or source.member_id or "this snapshot"
     version = EtcdVersion.parse(source.etcd_version or "")
-    commands = get_platform(source.platform)
+    commands = load_advice(source.platform)
     for advice in membership_advice(database.misrecorded_members, owner=owner, version=version, platform=commands):
         yield f"{'note' if advice.is_informational else 'warning'}: {advice.summary}"
         yield hint_block(invocation.hints.complete(advice.next_step))

@@ -28,7 +28,7 @@ from etcd_dr.documents.upgrades import UpgradeCheckDocument
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.upgrade_facts import SETTINGS, MemberUpgradeFacts
 from etcd_dr.domain.members.member_records import DATABASE, LOG, RAFT_SNAPSHOT
-from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.releases import parse_upgrade_target
 from etcd_dr.domain.upgrades.report import UpgradeReport
 from etcd_dr.errors import UsageError
@@ -84,7 +84,7 @@ def check(invocation: Invocation, *, to: str, from_: str | None, keep: bool, tim
       # Check only the latest snapshot
       etcd-dr upgrade check --to 3.6 --from latest
     """
-    platform = get_platform(invocation.target(queries_members=from_ is None).runs_on)
+    platform = load_advice(invocation.target(queries_members=from_ is None).runs_on)
     target_release = parse_upgrade_target(to, platform=platform)
     if from_ is not None and keep:
         raise UsageError(

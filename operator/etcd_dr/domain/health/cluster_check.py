@@ -12,7 +12,7 @@ from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
 from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, Observation, ProbeResult
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, evaluate_quorum
-from etcd_dr.domain.nodes.platforms import PlatformAdvice, get_platform
+from etcd_dr.domain.nodes.advice import PlatformAdvice, load_advice
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.thresholds import Thresholds
 
@@ -54,7 +54,7 @@ class ClusterCheck:
 
     @property
     def commands(self) -> PlatformAdvice:
-        return get_platform(self.platform)
+        return load_advice(self.platform)
 
     @property
     def now(self) -> datetime:

@@ -26,7 +26,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.nodes.platforms import PlatformAdvice
+from etcd_dr.domain.nodes.advice import PlatformAdvice
 from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
 from etcd_dr.hints import ShellCommand, hint
 

@@ -15,8 +15,8 @@ from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.members.member_records import DATABASE, FILES, MemberRecords
+from etcd_dr.domain.nodes.advice import PlatformAdvice
 from etcd_dr.domain.nodes.etcd import SettingsBySource
-from etcd_dr.domain.nodes.platforms import PlatformAdvice
 from etcd_dr.domain.nodes.releases import MinorVersion, UpgradeTarget, format_minor, minors_between
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot

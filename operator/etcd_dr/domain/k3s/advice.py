@@ -5,11 +5,11 @@ from __future__ import annotations
 import shlex
 from typing import ClassVar
 
+from etcd_dr.domain.nodes.advice import PlatformAdvice
 from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
-from etcd_dr.domain.nodes.platforms import PlatformAdvice
 
 
-class K3sPlatform(PlatformAdvice):
+class K3sAdvice(PlatformAdvice):
     """The advice for k3s, where etcd is embedded in the server and k3s determines its version and settings."""
 
     distribution = "k3s"
@@ -53,4 +53,4 @@ class K3sPlatform(PlatformAdvice):
         )
 
 
-IMPLEMENTATION = K3sPlatform()
+IMPLEMENTATION = K3sAdvice()

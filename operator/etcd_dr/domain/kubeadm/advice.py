@@ -8,7 +8,7 @@ from typing import ClassVar
 
 from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
 from etcd_dr.domain.members.observation import CertificateRole
-from etcd_dr.domain.nodes.platforms import RENEWAL_HINTS, PlatformAdvice, new_node_command
+from etcd_dr.domain.nodes.advice import RENEWAL_HINTS, PlatformAdvice, new_node_command
 from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
 from etcd_dr.hints import ShellCommand, hint
 
@@ -32,7 +32,7 @@ class KubeadmControlPlaneAdvice(PlatformAdvice):
 
     def restart_api_server_command(self, node: NodeReport) -> str:
         is_static_pod = node.api_server is not None and node.api_server.is_static_pod
-        return StaticPodPlatform.restart_api_server if is_static_pod else self.restart_api_server
+        return StaticPodAdvice.restart_api_server if is_static_pod else self.restart_api_server
 
     def renew_file_hint(self, node: NodeReport, certificate: HostCertificate) -> str:
         if certificate.path == KUBELET_KUBECONFIG:
@@ -47,7 +47,7 @@ class KubeadmControlPlaneAdvice(PlatformAdvice):
         )
 
 
-class StaticPodPlatform(KubeadmControlPlaneAdvice):
+class StaticPodAdvice(KubeadmControlPlaneAdvice):
     """The advice for etcd that runs as a static pod.
 
     Its etcdctl commands run in the etcd container and use kubeadm's certificates.
@@ -160,4 +160,4 @@ class StaticPodPlatform(KubeadmControlPlaneAdvice):
         )
 
 
-IMPLEMENTATION = StaticPodPlatform()
+IMPLEMENTATION = StaticPodAdvice()

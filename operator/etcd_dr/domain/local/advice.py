@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import ClassVar
 
-from etcd_dr.domain.nodes.platforms import PlatformAdvice
+from etcd_dr.domain.nodes.advice import PlatformAdvice
 
 
-class LocalPlatform(PlatformAdvice):
+class LocalAdvice(PlatformAdvice):
     """The advice for etcd that runs as processes on the local machine, for demos and tests."""
 
     uses_local_files = True
@@ -24,4 +24,4 @@ class LocalPlatform(PlatformAdvice):
         return f"Stop etcd, then start etcd {release}{f' ({program})' if program else ''} with the same settings."
 
 
-IMPLEMENTATION = LocalPlatform()
+IMPLEMENTATION = LocalAdvice()

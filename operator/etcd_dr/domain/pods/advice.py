@@ -6,11 +6,11 @@ import shlex
 from collections.abc import Mapping
 from typing import ClassVar
 
-from etcd_dr.domain.nodes.platforms import PlatformAdvice
+from etcd_dr.domain.nodes.advice import PlatformAdvice
 from etcd_dr.hints import ShellCommand, hint
 
 
-class StatefulSetPlatform(PlatformAdvice):
+class StatefulSetAdvice(PlatformAdvice):
     """The advice for etcd that runs as a StatefulSet.
 
     Its etcdctl commands run in a pod and take their TLS settings from the pod's ETCDCTL_* environment variables.
@@ -54,4 +54,4 @@ class StatefulSetPlatform(PlatformAdvice):
         )
 
 
-IMPLEMENTATION = StatefulSetPlatform()
+IMPLEMENTATION = StatefulSetAdvice()

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.owners import OwningController
-from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.pods.assessment import find_owners
 from etcd_dr.domain.pods.reports import statefulset_report
@@ -26,7 +26,7 @@ from etcd_dr.domain.recovery.step_list import StepList
 
 class PodFollowUp(FollowUpRules):
     def replacement_task(self, assessment: Assessment, lost: Sequence[str]) -> str:
-        return add_members_task(lost, get_platform(assessment.platform).rejoin_hint())
+        return add_members_task(lost, load_advice(assessment.platform).rejoin_hint())
 
 
 class PodPlanning(PlanningRules):

@@ -16,7 +16,7 @@ from typing import ClassVar
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.nodes.platforms import new_node_command
+from etcd_dr.domain.nodes.advice import new_node_command
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
 from etcd_dr.domain.recovery.new_cluster import NewClusterSpec, NewMembers, writers_by_node
 from etcd_dr.domain.recovery.plan import API_SERVER

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, UserDeclaration
 from etcd_dr.domain.recovery.candidate import (
     DEFAULT_OPTIONS,
@@ -163,7 +163,7 @@ def _has_quorum_error(assessment: Assessment, state: str, command: str) -> Nothi
     partial_restore = hint(
         "To restore only deleted keys, run:", ShellCommand("etcd-dr keys restore --prefix PREFIX --before-deletion")
     )
-    if assessment.kubernetes.has_data or get_platform(assessment.platform).distribution:
+    if assessment.kubernetes.has_data or load_advice(assessment.platform).distribution:
         partial_restore = hint(
             "To restore only a deleted namespace, run:",
             ShellCommand("etcd-dr objects restore -n NAMESPACE --before-deletion"),

@@ -29,8 +29,8 @@ from urllib.parse import urlsplit
 from etcd_dr.domain.cluster import compute_cluster_id, compute_member_id, format_etcd_id, outgrows_default_quota
 from etcd_dr.domain.health.report import quota_bytes
 from etcd_dr.domain.members.observation import Observation
+from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.disk_space import restored_size_bytes
-from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import (
@@ -317,7 +317,7 @@ def _is_fetched_after_stop(assessment: Assessment, spec: NewClusterSpec) -> bool
 
 
 def upload_source(plan: StepList, members: Sequence[NewMember]) -> None:
-    if not get_platform(plan.assessment.platform).uses_local_files:
+    if not load_advice(plan.assessment.platform).uses_local_files:
         plan.add_on_nodes(steps.UploadSource, [member.node for member in members])
 
 
@@ -352,7 +352,7 @@ def _required_local_bytes(assessment: Assessment, spec: NewClusterSpec) -> int:
     source_bytes = spec.source.plain_size_bytes or 0
     member_count = len(spec.membership.members)
     # The new data directories share one database file, unless etcd will run directly on these files.
-    shared_count = member_count - 1 if not get_platform(assessment.platform).uses_local_files else 0
+    shared_count = member_count - 1 if not load_advice(assessment.platform).uses_local_files else 0
     directory_bytes = (
         restored_size_bytes(source_bytes) * (member_count - shared_count) + restored_size_bytes(0) * shared_count
     )
@@ -488,7 +488,7 @@ def quota_increase_steps(
     usage = quota_usage.get(source.id) if source.id is not None else None
     if usage is None or usage.in_use_bytes < usage.quota_bytes:
         return ()
-    platform = get_platform(assessment.platform)
+    platform = load_advice(assessment.platform)
     new_quota = -(-2 * usage.in_use_bytes // _GIB) * _GIB  # Twice the usage, rounded up to a multiple of 1 GiB.
     reload_hint = (
         hint("Then reload the settings:", ShellCommand(platform.reload_command)) if platform.reload_command else ""

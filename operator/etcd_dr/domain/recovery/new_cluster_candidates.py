@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
-from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.assessment_rules import format_command
 from etcd_dr.domain.recovery.candidate import (
@@ -197,7 +197,7 @@ def _rebuild_candidate(
     else:
         old_cluster_preconditions = _check_old_cluster(assessment, allow_data_loss=False)
     if survivor is None:
-        stop_command = get_platform(assessment.platform).stop_etcd
+        stop_command = load_advice(assessment.platform).stop_etcd
         stop_instructions = (
             hint(
                 f"Stop etcd on {member.node}:",

@@ -19,8 +19,8 @@ from collections.abc import Iterator, Sequence
 from etcd_dr.domain.cluster import format_etcd_id, quorum_size
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.nodes.advice import load_advice, new_node_command
 from etcd_dr.domain.nodes.disk_space import WAL_BYTES
-from etcd_dr.domain.nodes.platforms import get_platform, new_node_command
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.assessment_rules import format_command
@@ -185,7 +185,7 @@ def _describe_effect(member: MemberAssessment, database_bytes: int) -> str:
 def _manual_steps(assessment: Assessment, member: MemberAssessment) -> tuple[str, ...]:
     if not assessment.has_quorum or (member.node and member.node_state.value is not None):
         return ()
-    platform = get_platform(assessment.platform)
+    platform = load_advice(assessment.platform)
     remove = (
         platform.remove_member(format_etcd_id(member.id))
         if member.id is not None
@@ -233,7 +233,7 @@ def _check_no_other_learner(assessment: Assessment, members: Sequence[MemberAsse
     learner = next((m for m in assessment.members if not m.is_voter and m not in members and m.id is not None), None)
     if learner is None or learner.id is None:
         return NO_PRECONDITIONS
-    platform = get_platform(assessment.platform)
+    platform = load_advice(assessment.platform)
     name = learner.name
     learner_id = format_etcd_id(learner.id)
     promote = hint(
@@ -348,7 +348,7 @@ def find_donor(assessment: Assessment) -> str:
 
 
 def _new_machine_hint(assessment: Assessment, member: MemberAssessment) -> str:
-    platform = get_platform(assessment.platform)
+    platform = load_advice(assessment.platform)
     remove = (
         hint("First, remove the old member:", ShellCommand(platform.remove_member(format_etcd_id(member.id))))
         if member.id

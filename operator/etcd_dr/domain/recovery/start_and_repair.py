@@ -22,7 +22,7 @@ from collections.abc import Collection, Iterator, Sequence
 from etcd_dr.domain.cluster import format_etcd_id, quorum_size
 from etcd_dr.domain.health.faults import FAULTS, has_only_wal
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.probes import cautious_defragmentation_seconds
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus, cause_label
@@ -104,7 +104,7 @@ def start_candidate(assessment: Assessment, rates: RestoreRates) -> Candidate:
         if added:
             actions.append(f"start {_join_names(added)} for the first time to join the cluster")
         summary = ", and ".join(actions)
-    start_etcd = get_platform(assessment.platform).start_etcd
+    start_etcd = load_advice(assessment.platform).start_etcd
     return Candidate(
         **terms.candidate_fields(),
         way=RecoveryMethod.START,
@@ -139,7 +139,7 @@ def _first_start_instruction(assessment: Assessment, member: MemberAssessment, *
         )
     )
     if assessment.has_quorum:
-        remove = get_platform(assessment.platform).remove_member(format_etcd_id(member.id or 0))
+        remove = load_advice(assessment.platform).remove_member(format_etcd_id(member.id or 0))
         if_mistyped = hint(
             "If the peer URL was mistyped and no such machine exists, remove the member:",
             ShellCommand(format_command(assessment, remove, member)),
@@ -225,7 +225,7 @@ def _start_effect(assessment: Assessment, member: MemberAssessment) -> str:
         return hint(
             "wait for etcd, which is running but not responding",
             "It may be waiting for quorum. If it still hangs after the other members are up, restart it manually:",
-            ShellCommand(format_command(assessment, get_platform(assessment.platform).restart_etcd, member)),
+            ShellCommand(format_command(assessment, load_advice(assessment.platform).restart_etcd, member)),
         )
     return "start etcd with its existing data"
 
@@ -414,7 +414,7 @@ def _manual_repairs(assessment: Assessment) -> Iterator[Candidate]:
 
 
 def _repair_instruction(assessment: Assessment, member: MemberAssessment) -> str:
-    platform = get_platform(assessment.platform)
+    platform = load_advice(assessment.platform)
     launch = member.launch
     facts = {
         "platform": platform,

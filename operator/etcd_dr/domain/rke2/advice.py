@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from etcd_dr.domain.k3s.advice import K3sPlatform
+from etcd_dr.domain.k3s.advice import K3sAdvice
 from etcd_dr.domain.nodes.distributions import RKE2, DistributionServer
 
 
-class Rke2Platform(K3sPlatform):
+class Rke2Advice(K3sAdvice):
     """The advice for RKE2. Unlike on k3s, etcd keeps running when the server's systemd unit is stopped."""
 
     distribution = "RKE2"
@@ -19,4 +19,4 @@ class Rke2Platform(K3sPlatform):
     _SERVER: ClassVar[DistributionServer] = DistributionServer(RKE2)
 
 
-IMPLEMENTATION = Rke2Platform()
+IMPLEMENTATION = Rke2Advice()

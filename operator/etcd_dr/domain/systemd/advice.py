@@ -8,7 +8,7 @@ from typing import ClassVar
 from etcd_dr.domain.kubeadm.advice import KubeadmControlPlaneAdvice
 
 
-class SystemdPlatform(KubeadmControlPlaneAdvice):
+class SystemdAdvice(KubeadmControlPlaneAdvice):
     """The advice for etcd that runs as a systemd unit.
 
     Its etcdctl commands take their TLS settings from the ETCDCTL_* environment variables.
@@ -24,4 +24,4 @@ class SystemdPlatform(KubeadmControlPlaneAdvice):
     process_and_log = "journalctl -u etcd --since -15min"
 
 
-IMPLEMENTATION = SystemdPlatform()
+IMPLEMENTATION = SystemdAdvice()

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from typing import ClassVar
 
 from etcd_dr.domain.members.observation import CertificateRole
+from etcd_dr.domain.nodes.advice import RENEWAL_HINTS, PlatformAdvice, endpoint_host
 from etcd_dr.domain.nodes.bundled_etcd import TALOS_RELEASES
-from etcd_dr.domain.nodes.platforms import RENEWAL_HINTS, PlatformAdvice, endpoint_host
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 
@@ -23,7 +23,7 @@ has no restart timeout and runs on the user's machine, which may lack timeout(1)
 """
 
 
-class TalosPlatform(PlatformAdvice):
+class TalosAdvice(PlatformAdvice):
     """The advice for Talos, which runs etcd as a system service.
 
     If the Talos API does not support an etcd operation, the corresponding hint suggests an alternative.
@@ -125,4 +125,4 @@ def wipe_etcd_command(node: str, labels: Sequence[str] = ("EPHEMERAL",)) -> str:
     return talosctl(node, "reset", "--graceful=false", "--reboot", f"--system-labels-to-wipe={','.join(labels)}")
 
 
-IMPLEMENTATION = TalosPlatform()
+IMPLEMENTATION = TalosAdvice()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence, Set
 
-from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
 from etcd_dr.domain.recovery.follow_up import (
     RESTART_CLIENTS_TASK,
@@ -38,7 +38,7 @@ class TalosFollowUp(FollowUpRules):
     def replacement_task(self, assessment: Assessment, lost: Sequence[str]) -> str:
         return add_members_task(
             lost,
-            get_platform(assessment.platform).add_member_hint(),
+            load_advice(assessment.platform).add_member_hint(),
             "If a replacement has a new address, update the nodes and etcd endpoints in the etcd-dr configuration.",
         )
 

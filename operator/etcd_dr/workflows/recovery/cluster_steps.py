@@ -13,7 +13,7 @@ from functools import partial
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import Alarm, Member, MemberStatus, format_etcd_id, parse_etcd_id
 from etcd_dr.domain.database import HashKv
-from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL
@@ -430,7 +430,7 @@ def _write_and_read(endpoints: Sequence[str], execution: RecoveryExecution) -> i
 
 
 def _quota_exceeded_error(endpoint: str, execution: RecoveryExecution) -> VerificationFailed:
-    platform = get_platform(execution.plan.platform)
+    platform = load_advice(execution.plan.platform)
     return VerificationFailed(
         "the member's database still exceeds its quota, so the cluster rejects all writes",
         subject=endpoint,

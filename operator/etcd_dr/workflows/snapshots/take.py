@@ -31,8 +31,8 @@ from etcd_dr.domain.cluster import MemberList, format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.membership import membership_advice
 from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.expectations import Expectations
-from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.snapshots.ancestry import Relation
 from etcd_dr.domain.snapshots.backup_rules import get_backup_rules
@@ -380,7 +380,7 @@ class _SnapshotRun:
                 members += stored.members
         self.misrecorded = stored.misrecorded(members)
         version = EtcdVersion.parse(source.status.version)
-        platform = get_platform(self.request.platform)
+        platform = load_advice(self.request.platform)
         for advice in membership_advice(
             self.misrecorded, owner=source.observed.label, version=version, platform=platform
         ):
@@ -409,7 +409,7 @@ class _SnapshotRun:
             from etcd_dr.domain.health.findings.member_files import describe_downgrade  # noqa: PLC0415
 
             version = EtcdVersion.parse(received.source.status.version)
-            platform = get_platform(self.request.platform)
+            platform = load_advice(self.request.platform)
             advice = describe_downgrade(received.status.downgrade_to, running=version, commands=platform)
             self.warnings.append(hint(f"{advice.summary}.", advice.next_step))
 

@@ -15,7 +15,7 @@ from etcd_dr.domain.health.upgrade_facts import (
     UpgradeFacts,
 )
 from etcd_dr.domain.members.member_records import DATABASE
-from etcd_dr.domain.nodes.platforms import PlatformAdvice
+from etcd_dr.domain.nodes.advice import PlatformAdvice
 from etcd_dr.domain.nodes.releases import UpgradeTarget
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.snapshot import UPGRADE_REASON

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from builders.health_check import HealthCheckBuilder
-from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.hints import hint_commands
 
 TOOLS_MISSING_ON_TALOS = ("etcdctl", "journalctl", "crictl", "kubeadm", "systemctl")
@@ -37,7 +37,7 @@ def test_outage_hints_never_mix_journalctl_and_crictl(platform: str, down: tuple
     ],
 )
 def test_process_status_commands_match_the_platform(platform: str, expected: str) -> None:
-    assert expected in get_platform(platform).process_status_commands("https://10.0.0.2:2379")
+    assert expected in load_advice(platform).process_status_commands("https://10.0.0.2:2379")
 
 
 @pytest.mark.parametrize("platform", ["talos", "static-pod", "systemd", "local", ""])
@@ -59,7 +59,7 @@ def test_hints_for_unreachable_members_use_only_tools_of_the_platform(platform: 
 
 @pytest.mark.parametrize("name", ["talos", "static-pod", "systemd", "local", "pods", "k3s", "rke2", ""])
 def test_independent_commands_are_on_separate_lines(name: str) -> None:
-    platform = get_platform(name)
+    platform = load_advice(name)
     commands = [
         platform.process_and_log,
         platform.start_and_log,
@@ -72,7 +72,7 @@ def test_independent_commands_are_on_separate_lines(name: str) -> None:
 
 def test_etcdctl_runs_in_the_etcd_container_on_kubeadm() -> None:
     """kubeadm does not install etcdctl on the node, but the etcd image includes it."""
-    command = get_platform("static-pod").etcdctl("https://10.0.0.1:2379", "defrag")
+    command = load_advice("static-pod").etcdctl("https://10.0.0.1:2379", "defrag")
 
     assert command.startswith("crictl exec $(crictl ps -q --name '^etcd$') etcdctl --cacert=/etc/kubernetes/pki/etcd/")
     assert command.endswith("--endpoints=https://10.0.0.1:2379 defrag")
@@ -89,11 +89,11 @@ def test_etcdctl_runs_in_the_etcd_container_on_kubeadm() -> None:
 )
 @pytest.mark.parametrize("endpoint", ["10.0.0.2:50000", "https://10.0.0.2:2379"])
 def test_etcdctl_commands_are_translated_to_talosctl(endpoint: str, arguments: tuple[str, ...], command: str) -> None:
-    assert get_platform("talos").etcdctl(endpoint, *arguments) == command
+    assert load_advice("talos").etcdctl(endpoint, *arguments) == command
 
 
 def test_talos_hints_omit_manual_promotion_and_downgrade_with_talosctl() -> None:
-    talos = get_platform("talos")
+    talos = load_advice("talos")
 
     assert "promote beef" not in talos.promote_hint("beef")
     assert "runbooks/members" in talos.promote_hint("beef")
@@ -104,7 +104,7 @@ def test_talos_hints_omit_manual_promotion_and_downgrade_with_talosctl() -> None
 
 @pytest.mark.parametrize("name", ["talos", "static-pod", "systemd", "local", "pods", "k3s", "rke2", ""])
 def test_advice_is_a_complete_hint_with_valid_commands(name: str) -> None:
-    platform = get_platform(name)
+    platform = load_advice(name)
     hints = [
         platform.add_member_hint(),
         platform.rejoin_hint(),
@@ -126,6 +126,6 @@ def test_advice_is_a_complete_hint_with_valid_commands(name: str) -> None:
 
 
 def test_advice_for_a_client_certificate_renews_whichever_kubeadm_certificate_is_in_use() -> None:
-    advice = get_platform("static-pod").renew_certificate_hint("client")
+    advice = load_advice("static-pod").renew_certificate_hint("client")
 
     assert hint_commands(advice) == ["kubeadm certs renew all"]

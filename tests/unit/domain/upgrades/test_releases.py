@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.bundled_etcd import format_releases_with
 from etcd_dr.domain.nodes.etcd import SettingsBySource
-from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.releases import (
     KNOWN_MINORS,
     UpgradeTarget,
@@ -20,7 +20,7 @@ from etcd_dr.errors import UsageError
 
 
 def parse_target(text: str, platform: str = "") -> UpgradeTarget:
-    return parse_upgrade_target(text, platform=get_platform(platform))
+    return parse_upgrade_target(text, platform=load_advice(platform))
 
 
 @pytest.mark.parametrize("platform", ["", "local", "systemd", "static-pod", "talos"])

@@ -21,7 +21,7 @@ from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated, upgr
 from etcd_dr.domain.health.membership import membership_advice
 from etcd_dr.domain.health.upgrade_facts import DATABASE_MEMBERSHIP_SINCE, UpgradeFacts
 from etcd_dr.domain.members.cluster_view import ListedMember
-from etcd_dr.domain.nodes.platforms import PlatformAdvice
+from etcd_dr.domain.nodes.advice import PlatformAdvice
 from etcd_dr.domain.nodes.releases import format_minor, parse_minor
 from etcd_dr.domain.nodes.removed_settings import serves_v2
 from etcd_dr.domain.snapshots.manifest import Manifest

@@ -18,7 +18,7 @@ from etcd_dr.domain.health.findings.disk import MEASURE_AGAIN_HINT, measure_late
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.members.cluster_view import NO_LEADER, local_faults
 from etcd_dr.domain.members.observation import EndpointObservation, Histogram, MemberMetrics, ProbeResult, increase
-from etcd_dr.domain.nodes.platforms import PlatformAdvice, show_certificate_command
+from etcd_dr.domain.nodes.advice import PlatformAdvice, show_certificate_command
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.text import format_count, singular_or_plural
 from etcd_dr.domain.timestamps import format_rfc3339_exact

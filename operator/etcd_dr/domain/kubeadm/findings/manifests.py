@@ -10,8 +10,8 @@ from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.kubeadm.duplicate_manifests import find_duplicates
+from etcd_dr.domain.nodes.advice import new_node_command
 from etcd_dr.domain.nodes.misplaced_manifests import ManifestChoice, choose_manifest
-from etcd_dr.domain.nodes.platforms import new_node_command
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.hints import ShellCommand, hint
 

@@ -200,7 +200,7 @@ class _UnconfiguredAdvice(PlatformAdvice):
     supports_doctor = False
 
 
-def get_platform(name: str) -> PlatformAdvice:
+def load_advice(name: str) -> PlatformAdvice:
     return load_implementation(name, "advice", PlatformAdvice) if name else _UnconfiguredAdvice()
 
 
