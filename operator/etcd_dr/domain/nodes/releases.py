@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.nodes.advice import Platform, load_advice
+from etcd_dr.domain.nodes.advice import PlatformAdvice, load_advice
 from etcd_dr.domain.nodes.bundled_etcd import K3S_RELEASES, RELEASES_BY_DISTRIBUTION
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
@@ -61,7 +61,7 @@ class UpgradeTarget:
     patch: int | None = None
     bundled_with: str = ""
     managed_settings: frozenset[str] = frozenset()
-    platform: Platform | None = None
+    platform: PlatformAdvice | None = None
 
     def __str__(self) -> str:
         return format_minor(self.minor) if self.patch is None else f"{format_minor(self.minor)}.{self.patch}"
@@ -98,7 +98,7 @@ def parse_minor(version: str | None) -> MinorVersion | None:
     return parsed.major_minor if parsed is not None else None
 
 
-def parse_upgrade_target(text: str, *, platform: Platform) -> UpgradeTarget:
+def parse_upgrade_target(text: str, *, platform: PlatformAdvice) -> UpgradeTarget:
     """Determine the target etcd version from the value of the `--to` option.
 
     Raises UsageError if the value is invalid or refers to an unknown release.

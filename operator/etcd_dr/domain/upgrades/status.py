@@ -27,7 +27,7 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.upgrade_facts import DATABASE_MEMBERSHIP_SINCE, RollbackSnapshot
 from etcd_dr.domain.kubernetes_version import minor_releases
-from etcd_dr.domain.nodes.advice import Platform
+from etcd_dr.domain.nodes.advice import PlatformAdvice
 from etcd_dr.domain.nodes.releases import KNOWN_MINORS, MinorVersion, format_minor, next_minor_version, parse_minor
 from etcd_dr.domain.text import format_count, format_duration, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
@@ -356,7 +356,7 @@ class RollbackFacts:
 
     progress: UpgradeProgress
     target: MinorVersion
-    platform: Platform
+    platform: PlatformAdvice
     now: datetime
     rollback_snapshot: RollbackSnapshot | None = None
     downgrade_error: str | None = None
