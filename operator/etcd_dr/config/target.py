@@ -209,7 +209,7 @@ class Target:
 
     @property
     def runs_on(self) -> str:
-        """The platform that runs etcd (see `domain/nodes/advice.py`), or an empty string if it is unknown."""
+        """The platform that runs etcd (see `domain/platforms.py`), or an empty string if it is unknown."""
         if self.talos is not None:
             return "talos"
         if self.server is not None and self.server.distribution.token:

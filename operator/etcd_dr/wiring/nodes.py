@@ -16,8 +16,6 @@ from etcd_dr.wiring.platforms import load_wiring
 
 if TYPE_CHECKING:
     from etcd_dr.ports.control_plane import ControlPlane
-if TYPE_CHECKING:
-    from etcd_dr.ports.control_plane import ControlPlane
     from etcd_dr.ports.nodes import ConfiguredNodes
 
 

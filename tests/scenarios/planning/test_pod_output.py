@@ -13,6 +13,7 @@ from scenarios.planning.volume_api import FakeVolumeApi
 
 
 def test_output_of_reattaching_a_volume(planning: PlanningHarness) -> None:
+    planning.set_platform("pods")
     FakeVolumeApi(planning).recreate_pvcs("etcd-1")
 
     run = run_restore(planning.assess())
@@ -22,6 +23,7 @@ def test_output_of_reattaching_a_volume(planning: PlanningHarness) -> None:
 
 
 def test_suggests_deleting_a_replaced_volume(planning: PlanningHarness) -> None:
+    planning.set_platform("pods")
     FakeVolumeApi(planning).recreate_pvcs("etcd-1")
 
     assert "kubectl delete persistentvolume" in " ".join(planning.plan().afterwards)
