@@ -217,6 +217,3 @@ def show_certificate_command(url: str) -> str:
 def endpoint_host(endpoint: str) -> str:
     text = endpoint if "://" in endpoint else f"//{endpoint}"
     return urlsplit(text).hostname or endpoint
-
-
-Platform = PlatformAdvice
