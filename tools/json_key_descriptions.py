@@ -28,7 +28,7 @@ from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome
 from etcd_dr.domain.objects.rules import RestoreApproval
 from etcd_dr.domain.operator.requests import RequestPhase
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus, RtoBasis
-from etcd_dr.domain.readiness.rebuild import RebuildAnswer
+from etcd_dr.domain.readiness.reprovision import ReprovisionAnswer
 from etcd_dr.domain.readiness.verdict import ReadinessVerdict
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
@@ -81,7 +81,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
     },
     "<rebuild>": {
         "answer": (
-            RebuildAnswer,
+            ReprovisionAnswer,
             "whether the backup [survives the loss of all machines](concepts/recovery-readiness.md#loss-of-all-machines)",
         ),
     },

@@ -97,27 +97,27 @@ def _section(name: str, model: type[Model]) -> Iterator[str]:
 
 
 def _rows(path: str, model: type[Model]) -> Iterator[str]:
-    docstrings = field_docstrings(model)
     for name, annotation, description in _fields(model):
         inner = _nested_record(annotation)
         is_list = typing.get_origin(unwrap_type(annotation)) is tuple
         has_own_section = inner in RECORDS.values()
-        text = description or docstrings.get(name) or ("" if inner is None or has_own_section else inner.__doc__)
+        text = description or ("" if inner is None or has_own_section else inner.__doc__)
         yield f"| `{path}{name}` | {_format_type(annotation)} | {_format_sentence(text)} |"
         if inner is not None and not has_own_section:
             yield from _rows(f"{path}{name}{'[]' if is_list else ''}.", inner)
 
 
 def _fields(model: type[Model]) -> Iterator[tuple[str, Any, str | None]]:
+    docstrings = field_docstrings(model)
     if issubclass(model, BaseModel):
         yield from (
-            (name, field.annotation, field.description)
+            (field.alias or name, field.annotation, field.description or docstrings.get(name))
             for name, field in model.model_fields.items()
             if name != "version" and not field.exclude
         )
         return
     for name, annotation in typing.get_type_hints(model, include_extras=True).items():
-        yield name, annotation, None
+        yield name, annotation, docstrings.get(name)
 
 
 def _format_sentence(text: str | None) -> str:

@@ -52,7 +52,7 @@ checkBeforeUpgrade: true
 # false, the pods mount the ConfigMap with the release's full name, which you can edit, as in the plain manifests.
 immutableConfig: true
 
-# Back up the kubeadm cluster that the chart is installed in, including the files that a rebuild on blank machines needs.
+# Back up the kubeadm cluster that the chart is installed in, including the files that reprovisioning needs.
 # Applies to the first cluster in config.clusters, which then needs no `etcd` section. The pods run on control-plane
 # nodes as UID 0, and can read /etc/kubernetes, including the cluster's CA keys (see
 # docs/concepts/security-model.md#access-to-the-control-plane-files).

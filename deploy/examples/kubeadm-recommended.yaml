@@ -1,4 +1,4 @@
-# kubeadm, with everything that a rebuild on blank machines needs. The operator reads etcd's client certificate and the
+# kubeadm, with everything that reprovisioning needs. The operator reads etcd's client certificate and the
 # control-plane files from its node, and finds the members itself. To install, run:
 #
 #   kubectl -n kube-system create secret generic etcd-dr-store --from-file=access-key --from-file=secret-key

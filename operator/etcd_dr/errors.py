@@ -151,13 +151,13 @@ class RevisionAmbiguous(SnapshotAmbiguous):
 
     code = "revision.ambiguous"
 
-    def __init__(self, message: str, *, subject: str, ways: Sequence[tuple[str, str]]) -> None:
+    def __init__(self, message: str, *, subject: str, choices: Sequence[tuple[str, str]]) -> None:
         """Create the error with a hint that lists the matching restore points.
 
-        Each item in `ways` contains the description of a restore point and the command-line option that selects it.
+        Each item in `choices` contains the description of a restore point and the command-line option that selects it.
         """
         super().__init__(message, subject=subject)
-        self._ways = ways
+        self._choices = choices
         self.repeat("etcd-dr snapshot download --to FILE")
 
     def repeat(self, command: str) -> None:
@@ -168,7 +168,7 @@ class RevisionAmbiguous(SnapshotAmbiguous):
         self.next_step = (
             "This revision occurs more than once in the cluster's history. Select one of the following restore points."
         )
-        for description, option in self._ways:
+        for description, option in self._choices:
             self.next_step = hint(self.next_step, f"{description}:", ShellCommand(f"{command} {option}"))
 
 
@@ -206,7 +206,7 @@ class ManifestVersionUnknown(ManifestInvalid):
     code = "manifest.version_unknown"
 
 
-class ProofFailed(EtcdDrError):
+class SnapshotVerificationFailed(EtcdDrError):
     """A verification check failed."""
 
     code = "proof.failed"
@@ -509,7 +509,7 @@ class NothingPossible(RecoveryError):
 
     code = "recovery.nothing_possible"
     exit_status = 69
-    ways: Sequence[Mapping[str, str]] = ()
+    methods: Sequence[Mapping[str, str]] = ()
     """The rejected recovery methods, which are included in the JSON error output.
 
     Each item includes the reason for the rejection and any suggested command.

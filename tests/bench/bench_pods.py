@@ -152,5 +152,9 @@ if __name__ == "__main__":
         ):
             statefulset.client.close()
             measure(
-                statefulset, weed, binaries, megabytes=options.megabytes, methods=options.way or ["hand", "job", "exec"]
+                statefulset,
+                weed,
+                binaries,
+                megabytes=options.megabytes,
+                methods=options.method or ["hand", "job", "exec"],
             )

@@ -75,7 +75,7 @@ def fill_store(directory: Path, owner: SigningUser, count: int) -> None:
             for verification in entry.verifications
         }
         manifest = entry.manifest.replace(
-            proofs_at_commit={
+            verifications_at_commit={
                 name: verification.model_dump(mode="json") for name, verification in verifications.items()
             },
             previous=read_unreferenced_snapshots(Archive(store, LAYOUT, fake_context())),

@@ -8,7 +8,7 @@ from functools import cache
 
 import yaml
 
-from etcd_dr.domain.snapshots.companions import CompanionFile, companion_name
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile, control_plane_file_name
 from fakes.node_keys import NodeAuthority, NodeKey
 from fakes.objects import etcd_entry
 
@@ -72,8 +72,8 @@ def kubeadm_node(*, cluster: str = "prod", pki: str = PKI) -> dict[str, bytes]:
     return files
 
 
-def as_companions(files: Mapping[str, bytes], origin: str = "local") -> list[CompanionFile]:
-    return [CompanionFile(companion_name(origin, path), 0o600, body) for path, body in files.items()]
+def as_control_plane_files(files: Mapping[str, bytes], origin: str = "local") -> list[ControlPlaneFile]:
+    return [ControlPlaneFile(control_plane_file_name(origin, path), 0o600, body) for path, body in files.items()]
 
 
 @cache

@@ -87,13 +87,13 @@ class PlanningResult:
     def candidate(self, method: RecoveryMethod) -> Candidate:
         """Return the best candidate that uses this method."""
         return max(
-            (candidate for candidate in self.candidates if candidate.way is method),
+            (candidate for candidate in self.candidates if candidate.method is method),
             key=lambda candidate: (candidate.is_recommended, candidate.is_ready, candidate.is_possible),
         )
 
     @property
     def possible_methods(self) -> list[RecoveryMethod]:
-        return [candidate.way for candidate in self.candidates if candidate.is_possible]
+        return [candidate.method for candidate in self.candidates if candidate.is_possible]
 
     @property
     def commands(self) -> list[str]:
@@ -144,11 +144,11 @@ class PlanningResult:
     def assert_plan_follows_recommendation(self) -> None:
         if self.recommended is None:
             assert self.expect_planning_error().next_step
-        elif self.recommended.way is RecoveryMethod.NOTHING:
+        elif self.recommended.method is RecoveryMethod.NOTHING:
             with pytest.raises(UsageError):
                 self._create_plan()
         else:
-            assert self.plan.method is self.recommended.way
+            assert self.plan.method is self.recommended.method
             assert self.plan.chosen.target == self.recommended.target
 
     def _create_plan(self) -> Plan:
@@ -167,7 +167,7 @@ def concurrently(first: Phase, second: Phase) -> Phase:
 
 
 def suggested_commands(error: NothingPossible) -> list[str]:
-    return [str(method["command"]) for method in error.ways if method["command"]]
+    return [str(method["command"]) for method in error.methods if method["command"]]
 
 
 def assert_consecutive_phases(result: PlanningResult, *expected: Phase) -> None:

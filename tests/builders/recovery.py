@@ -27,7 +27,7 @@ from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.etcd import LaunchConfig
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
-from etcd_dr.domain.recovery.candidate import NO_MISSING_COMPANIONS, Candidate, MissingCompanions, RecoveryMethod
+from etcd_dr.domain.recovery.candidate import NO_MISSING_FILES, Candidate, MissingControlPlaneFiles, RecoveryMethod
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.domain.recovery.losses import Loss
 from etcd_dr.domain.recovery.new_cluster import expected_ids
@@ -39,7 +39,7 @@ from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.programs import MemberRestoreRequest
 from etcd_dr.wiring.recovery import recovery_journal
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.companions import CompanionRequest
+from etcd_dr.workflows.control_plane_files import ControlPlaneFileRequest
 from etcd_dr.workflows.copies.outcome import CopyDestination
 from etcd_dr.workflows.copies.snapshots import copy_snapshots
 from etcd_dr.workflows.journal.store import MirroredJournal, OnEntry, StoreJournal
@@ -99,7 +99,7 @@ def _bumped_database(database: EtcdDatabase, bump: int) -> bytes:
 
 def make_empty_plan(recovery_id: str = "20260820T030000Z-000000000001", *, by: str = ALICE) -> Plan:
     """Return a plan without steps."""
-    chosen = Candidate(way=RecoveryMethod.START, summary="start it", loss=Loss(text="nothing"))
+    chosen = Candidate(method=RecoveryMethod.START, summary="start it", loss=Loss(text="nothing"))
     facts = PlanFacts(cluster_id="c1", standing="may-return", members=())
     origin = {"recovery_id": recovery_id, "made_at": START_TIME, "made_by": by, "tool_version": "0"}
     return Plan(cluster="prod", platform="local", chosen=chosen, facts=facts, steps=(), **origin)
@@ -170,7 +170,7 @@ class RecoveryHarness(FakeEnvironment):
         self.link_members_to_nodes()
 
     def save_snapshot(
-        self, database: EtcdDatabase | None = None, *, companions: CompanionRequest | None = None
+        self, database: EtcdDatabase | None = None, *, control_plane_files: ControlPlaneFileRequest | None = None
     ) -> None:
         """Start the members, take a snapshot (of `database`, if specified) and stop the members again."""
         if database is not None:
@@ -179,7 +179,9 @@ class RecoveryHarness(FakeEnvironment):
         self.start_members()
         self.clock.advance(60)
         request = TakeSnapshotRequest(reason="on-demand", taken_by="test")
-        self.snapshot = take_snapshot(request, dependencies=replace(self.ports, companions=companions)).snapshot
+        self.snapshot = take_snapshot(
+            request, dependencies=replace(self.ports, control_plane_files=control_plane_files)
+        ).snapshot
         for member in self.cluster.members:
             member.stop()
 
@@ -278,10 +280,10 @@ class RecoveryHarness(FakeEnvironment):
         """The current plan. Defaults to a restore of the newest snapshot."""
         return self.restore_plan()
 
-    def restore_plan(self, lost_files: MissingCompanions = NO_MISSING_COMPANIONS) -> Plan:
+    def restore_plan(self, lost_files: MissingControlPlaneFiles = NO_MISSING_FILES) -> Plan:
         return self._plan(RecoveryMethod.RESTORE, str(self.snapshot.id), lost_files)
 
-    def rebuild_plan(self, lost_files: MissingCompanions = NO_MISSING_COMPANIONS) -> Plan:
+    def rebuild_plan(self, lost_files: MissingControlPlaneFiles = NO_MISSING_FILES) -> Plan:
         """Return a plan that rebuilds the cluster from m1. If its node cp1 is wiped, give it data first."""
         if self.control_plane.node("cp1").data is None:
             self.keep_data_of("cp1")
@@ -300,10 +302,12 @@ class RecoveryHarness(FakeEnvironment):
         body = self.database.to_bytes()
         self.control_plane.node(name).data = FakeData(database=body, cluster_id=_OLD_CLUSTER_ID, revision=_KEY_COUNT)
 
-    def _plan(self, method: RecoveryMethod, target: str, lost_files: MissingCompanions = NO_MISSING_COMPANIONS) -> Plan:
+    def _plan(
+        self, method: RecoveryMethod, target: str, lost_files: MissingControlPlaneFiles = NO_MISSING_FILES
+    ) -> Plan:
         self._recoveries = number = self._recoveries + 1
         loss = Loss(revisions=500, text="500 revisions")
-        candidate = Candidate(way=method, target=target, summary="restore it", loss=loss)
+        candidate = Candidate(method=method, target=target, summary="restore it", loss=loss)
         recovery_id = f"20260820T04{number:02d}00Z-00000000000{number}"
         origin = PlanOrigin(recovery_id, f"token-{number}", self.clock.now(), ALICE, "0")
         situation = RecoverySituation(self.assessment(), ProbeResult(self.catalog))

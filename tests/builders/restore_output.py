@@ -178,7 +178,7 @@ def assert_restore_follows_recommendation(result: PlanningResult) -> None:
     recommended = result.recommended
     if recommended is None:
         return
-    if recommended.way is RecoveryMethod.NOTHING:
+    if recommended.method is RecoveryMethod.NOTHING:
         with pytest.raises(NothingPossible, match="needs no recovery"):
             run_restore(result)
         return

@@ -29,13 +29,13 @@ import yaml
 
 from builders.environment import FakeEnvironment
 from contract.machines import FakeMachine, Machine, PodMachine, RealMachine, RecoveryNode
-from etcd_dr.adapters.companions import NodeCompanionSource
 from etcd_dr.adapters.context import CancellationSwitch
+from etcd_dr.adapters.control_plane_files import NodeControlPlaneFileSource
 from etcd_dr.config.layers import resolve_target
 from etcd_dr.config.load import parse_config
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.plan import aside_suffix
-from etcd_dr.domain.snapshots.companions import CompanionLimits
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFileLimits
 from etcd_dr.errors import Cancelled, ConfigError, FileUnreadable, NodeFault, NodeUnreachable
 from etcd_dr.hints import hint_commands
 from etcd_dr.ports.control_plane import ControlPlane
@@ -409,16 +409,16 @@ class RealNode:
 
 
 class RealProcessContract(RealNode, ProcessContract):
-    def test_inspects_a_configured_node_and_collects_its_companion_files(
+    def test_inspects_a_configured_node_and_collects_its_control_plane_files(
         self, machine: RealMachine, node: RecoveryNode
     ) -> None:
         body = bytes(range(256))
         existing = f"{machine.directory}/it's a $key.key"
         missing = f"{machine.directory}/none.crt"
         node.put_file(existing, body, mode=0o600)
-        files = NodeCompanionSource(lambda: open_from_config(machine.plane.section()), paths=[existing, missing])
+        files = NodeControlPlaneFileSource(lambda: open_from_config(machine.plane.section()), paths=[existing, missing])
 
-        gathered = files.gather(limits=CompanionLimits(), cancellation=CancellationSwitch())
+        gathered = files.gather(limits=ControlPlaneFileLimits(), cancellation=CancellationSwitch())
         with contextlib.closing(open_from_config(machine.plane.section())) as control:
             [report] = (RecoveryNode(configured).inspect() for configured in control.nodes)
 

@@ -15,8 +15,8 @@ from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.signatures import SIGNATURE_NOT_CHECKED, UNSIGNED, SignatureCheck, SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import (
-    CompanionEntry,
-    CompanionsFacts,
+    ControlPlaneFileEntry,
+    ControlPlaneFilesFacts,
     DatabaseFacts,
     EarlierSnapshot,
     Manifest,
@@ -151,16 +151,18 @@ def with_manifest(original: Snapshot, **fields: object) -> Snapshot:
     return original.with_records(manifest=original.manifest.replace(**fields))
 
 
-def companions_facts(*names: str, size_bytes: int = 1, stages: tuple[StageFacts, ...] = ()) -> CompanionsFacts:
+def control_plane_files_facts(
+    *names: str, size_bytes: int = 1, stages: tuple[StageFacts, ...] = ()
+) -> ControlPlaneFilesFacts:
     """Build the manifest section that lists these control-plane files. `size_bytes` is the archive's stored size."""
     digest = Digest.of_sha256(bytes(32))
-    return CompanionsFacts(
+    return ControlPlaneFilesFacts(
         plain_digest=digest,
         plain_size_bytes=2 * size_bytes,
         stored_digest=digest,
         stored_size_bytes=size_bytes,
         stages=stages,
-        files=tuple(CompanionEntry(name=name, size_bytes=1) for name in names),
+        files=tuple(ControlPlaneFileEntry(name=name, size_bytes=1) for name in names),
     )
 
 

@@ -15,7 +15,7 @@ from etcd_dr.ports.files import FileSink, ScratchDirectories, ScratchSpace
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.ports.programs import MemberHost, Restorer
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.companions import CompanionRequest
+from etcd_dr.workflows.control_plane_files import ControlPlaneFileRequest
 from etcd_dr.workflows.snapshots.attempt import MemberGuard
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from fakes.context import fake_context
@@ -44,7 +44,7 @@ class FakeToolset:
     files: FileSink = _UNSET
     restorer: Restorer = _UNSET
     host: MemberHost = _UNSET
-    companions: CompanionRequest | None = None
+    control_plane_files: ControlPlaneFileRequest | None = None
     key_files: KeyFiles | None = None
     login: EtcdLogin | None = None
     available_keys: AvailableKeys = NO_KEYS

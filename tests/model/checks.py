@@ -67,13 +67,13 @@ def _check_offers(world: World, lost: frozenset[str]) -> tuple[Harness, Planning
 def _check_spares_are_used(world: World, result: PlanningResult) -> None:
     """Check that a new cluster includes every blank machine, and that one is offered if only a snapshot is left."""
     for candidate in result.candidates:
-        if candidate.is_ready and candidate.way in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE):
+        if candidate.is_ready and candidate.method in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE):
             nodes = result.plan_for(candidate).new_machines
             assert {MACHINE_NAMES.get(node, node) for node in nodes} == world.blank_machines
     is_all_lost = all(machine.is_destroyed or machine.is_blank for machine in world.machines.values())
     if is_all_lost and world.backups and not world.has_foreign_store:
         assert result.recommended is not None
-        assert result.recommended.way is RecoveryMethod.RESTORE
+        assert result.recommended.method is RecoveryMethod.RESTORE
 
 
 def _offered_plans(result: PlanningResult, world: World) -> Iterator[tuple[PlanOptions, Plan]]:
@@ -82,17 +82,17 @@ def _offered_plans(result: PlanningResult, world: World) -> Iterator[tuple[PlanO
     if world.has_foreign_store:
         all_options.append(PlanOptions(allow_data_loss=True, allow_cluster_mismatch=True))
     for candidate in result.candidates:
-        if candidate.is_possible and candidate.way is RecoveryMethod.REBUILD:
-            all_options += [PlanOptions(candidate.way, name) for name in world.machines]
-        elif candidate.needs and candidate.way is RecoveryMethod.REPLACE:
-            all_options.append(PlanOptions(candidate.way, candidate.target))
+        if candidate.is_possible and candidate.method is RecoveryMethod.REBUILD:
+            all_options += [PlanOptions(candidate.method, name) for name in world.machines]
+        elif candidate.needs and candidate.method is RecoveryMethod.REPLACE:
+            all_options.append(PlanOptions(candidate.method, candidate.target))
 
     checked = set()
     for options in dict.fromkeys(all_options):
         planned = result if options == PlanOptions() else result.with_options(options)
         for candidate in planned.candidates:
-            identity = (candidate.way, candidate.target, candidate.loss)
-            if candidate.is_ready and candidate.way is not RecoveryMethod.NOTHING and identity not in checked:
+            identity = (candidate.method, candidate.target, candidate.loss)
+            if candidate.is_ready and candidate.method is not RecoveryMethod.NOTHING and identity not in checked:
                 checked.add(identity)
                 yield options, planned.plan_for(candidate)
 
@@ -169,7 +169,7 @@ def _follow_advice(world: World, harness: Harness, result: PlanningResult) -> No
             _check_end(world, result)
             return
         plan = result.plan_for(candidate)
-        attempt = (world, candidate.way, candidate.target, _verified_endpoints(plan))
+        attempt = (world, candidate.method, candidate.target, _verified_endpoints(plan))
         assert attempt not in failed, f"{candidate.summary!r} is advised again after it has failed"
 
         outcome = run(plan, world, harness.backups)
@@ -197,13 +197,13 @@ def _check_survivors_are_preferred(world: World, outcome: Outcome, plan: Plan) -
 def _choose(result: PlanningResult) -> Candidate | None:
     """Return the method that a user would run. The user confirms any flag, but does not declare machines lost."""
     if result.recommended is not None:
-        return None if result.recommended.way is RecoveryMethod.NOTHING else result.recommended
+        return None if result.recommended.method is RecoveryMethod.NOTHING else result.recommended
     for candidate in result.candidates:
         needs_declaration = any(
             flag.startswith(("--assume-lost", "--assume-intact", "--foreign")) for flag in candidate.needs
         )
         is_rollback = result.assessment.has_quorum and not result.assessment.data_warning
-        creates_cluster = candidate.way in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE)
+        creates_cluster = candidate.method in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE)
         if candidate.command and not (
             needs_declaration or candidate.earlier_failure or (is_rollback and creates_cluster)
         ):

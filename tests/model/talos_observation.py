@@ -21,7 +21,7 @@ from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.recovery.assessment import UserDeclaration
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, PlanOptions
 from etcd_dr.domain.talos import node_state as talos
-from etcd_dr.workflows.companions import CompanionRequest
+from etcd_dr.workflows.control_plane_files import ControlPlaneFileRequest
 from etcd_dr.workflows.journal.store import StoreJournal
 from etcd_dr.workflows.recovery.assess import AssessPorts, assess_cluster
 from etcd_dr.workflows.recovery.past_recoveries import JournalSource
@@ -96,7 +96,7 @@ class TalosHarness(FakeEnvironment):
             fleet=self.fleet,
             scratch=MemoryScratch(limit_bytes=1 << 28),
             files=AtomicFileSink(),
-            companions=CompanionRequest([MachineConfigs(self.fleet)]),
+            control_plane_files=ControlPlaneFileRequest([MachineConfigs(self.fleet)]),
             key_files=KeyFiles(read_keys, None),
         )
 

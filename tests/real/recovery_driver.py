@@ -182,7 +182,7 @@ class RecoveryDriver(LocalNodes):
         newest = self.snapshots.catalog.snapshots[-1]
         loss = Loss(revisions=0, text="none")
         return self.recommended_plan(
-            Candidate(way=RecoveryMethod.RESTORE, target=str(newest.id), summary="restore", loss=loss)
+            Candidate(method=RecoveryMethod.RESTORE, target=str(newest.id), summary="restore", loss=loss)
         )
 
     def run(self, plan: Plan, *, on_entry: OnEntry = lambda entry: None) -> RecoveryOutcome:

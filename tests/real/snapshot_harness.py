@@ -27,7 +27,7 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.companions import CompanionRequest
+from etcd_dr.workflows.control_plane_files import ControlPlaneFileRequest
 from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, MemberGuard, SnapshotHooks
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.take import SnapshotOutcome, TakeSnapshotRequest, take_snapshot
@@ -90,7 +90,7 @@ class LiveSnapshotHarness:
         self,
         *,
         endpoint: str | None = None,
-        companions: CompanionRequest | None = None,
+        control_plane_files: ControlPlaneFileRequest | None = None,
         hooks: SnapshotHooks = NO_HOOKS,
     ) -> SnapshotOutcome:
         request = TakeSnapshotRequest(reason="on-demand", taken_by="test", endpoint=endpoint)
@@ -102,7 +102,7 @@ class LiveSnapshotHarness:
             guard=self.guard,
             limits=self.limits,
             context=self.context,
-            companions=companions,
+            control_plane_files=control_plane_files,
         )
         return take_snapshot(request, dependencies=ports, hooks=hooks)
 

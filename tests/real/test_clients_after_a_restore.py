@@ -13,7 +13,7 @@ import pytest
 from real.kubeadm.applications import IMAGES, import_images
 from real.kubeadm.machines import CommandFailed, wait_for
 from real.kubeadm.production import WORKER, ProductionSite
-from real.kubeadm.rebuilds import succeed
+from real.kubeadm.reprovisioning import succeed
 
 pytestmark = [pytest.mark.suite("workloads"), pytest.mark.timeout(1800)]
 

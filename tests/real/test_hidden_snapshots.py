@@ -316,7 +316,7 @@ def test_intact_bucket_costs_at_most_one_version_listing(bucket: Bucket, is_lock
     assert requests.count("ListObjectVersions") == expected
 
 
-def test_hidden_companion_files_are_reported_and_restored(bucket: Bucket, shared_cluster: LocalCluster) -> None:
+def test_hidden_control_plane_files_are_reported_and_restored(bucket: Bucket, shared_cluster: LocalCluster) -> None:
     bucket.create_with_object_lock()
     (bucket.directory / "ca.crt").write_text("certificate")
     recipient = bucket.cli("config", "keygen", "--to", bucket.directory / "age.key").out.strip()

@@ -1,4 +1,4 @@
-"""The checks of a rebuild read what a real kube-apiserver has encrypted with a KMS plugin."""
+"""The checks of blank machines read what a real kube-apiserver has encrypted with a KMS plugin."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ from etcd_dr.adapters.nodes.shell import LocalShell, NodeSession
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
 from etcd_dr.errors import CheckFailed, RecoveryError
 from etcd_dr.ports.kubeadm import MachineFile
-from etcd_dr.workflows.kubeadm.access import as_companions, shared_files
+from etcd_dr.workflows.kubeadm.access import as_control_plane_files, shared_files
 from etcd_dr.workflows.kubeadm.cluster_reader import ClusterReader
 from etcd_dr.workflows.kubeadm.kms_check import check_kms_plugins
-from etcd_dr.workflows.kubeadm.reprovision_check import check_rebuild_files
+from etcd_dr.workflows.kubeadm.reprovision_check import check_reprovision_files
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from fakes.context import fake_context
 from real.kubeadm.machines import wait_for
@@ -174,8 +174,8 @@ def test_ignoring_the_check_does_not_hide_why_the_settings_are_unreadable(databa
 
 
 def test_readiness_reports_only_the_kms(database: Path) -> None:
-    files = as_companions(stored_files("/unused"))
+    files = as_control_plane_files(stored_files("/unused"))
 
-    problems = check_rebuild_files(database, files, read_keys=read_keys, context=fake_context())
+    problems = check_reprovision_files(database, files, read_keys=read_keys, context=fake_context())
 
     assert [(problem.code, problem.is_unknown) for problem in problems] == [("rebuild.kms", True)]

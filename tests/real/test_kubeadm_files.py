@@ -1,4 +1,4 @@
-"""The README's installation on real kubeadm nodes backs up everything that a rebuild needs."""
+"""The README's installation on real kubeadm nodes backs up everything that reprovisioning needs."""
 
 from __future__ import annotations
 

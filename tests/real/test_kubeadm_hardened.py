@@ -8,9 +8,9 @@ import pytest
 
 from real.kubeadm import hardening
 from real.kubeadm.production import ProductionSite
-from real.kubeadm.rebuilds import assert_blank, fail, run, succeed
+from real.kubeadm.reprovisioning import assert_blank, fail, run, succeed
 
-pytestmark = [pytest.mark.suite("rebuild-faults"), pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.suite("reprovision-faults"), pytest.mark.timeout(2400)]
 
 CA_KEY = "/etc/kubernetes/pki/ca.key"
 CA_CERTIFICATE = "/etc/kubernetes/pki/ca.crt"
@@ -37,7 +37,7 @@ class SiteWithKmsPod(ProductionSite):
         return files
 
 
-def test_rebuilds_only_with_a_working_plugin_and_a_decision_about_the_ca(
+def test_reprovisions_only_with_a_working_plugin_and_a_decision_about_the_ca(
     make_site: Callable[..., SiteWithKmsPod],
 ) -> None:
     site = make_site(SiteWithKmsPod, 1)

@@ -1,4 +1,4 @@
-"""A load balancer that runs as a static pod works after a rebuild on machines with new names and addresses."""
+"""A load balancer that runs as a static pod works after reprovisioning machines with new names and addresses."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from collections.abc import Callable
 import pytest
 
 from real.kubeadm.haproxy import HAPROXY_CONFIG, HaproxySite
-from real.kubeadm.rebuilds import succeed
+from real.kubeadm.reprovisioning import succeed
 
-pytestmark = [pytest.mark.suite("rebuild-endpoints"), pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.suite("reprovision-endpoints"), pytest.mark.timeout(2400)]
 
 
 def test_haproxy_fails_over_between_the_new_machines(make_site: Callable[..., HaproxySite]) -> None:

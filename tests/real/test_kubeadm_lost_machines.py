@@ -16,7 +16,7 @@ from real.kubeadm.sites import CREDENTIALS, KubeadmSite
 from real.kubeadm.user import User
 from real.status_advice import advice_by_code
 
-pytestmark = [pytest.mark.suite("rebuild-faults"), pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.suite("reprovision-faults"), pytest.mark.timeout(1800)]
 
 _PKI = "/etc/kubernetes/pki/etcd"
 

@@ -12,7 +12,7 @@ from etcd_dr.hints import hint_commands
 from real.kubeadm.cluster import PATCHES
 from real.kubeadm.machines import Machine
 from real.kubeadm.production import ENCRYPTION_CONFIG, WORKER, ProductionSite
-from real.kubeadm.rebuilds import (
+from real.kubeadm.reprovisioning import (
     FLAGS,
     KILLED,
     assert_blank,
@@ -27,7 +27,7 @@ from real.kubeadm.rebuilds import (
 from real.kubeadm.sites import CREDENTIALS
 from real.kubeadm.user import User
 
-pytestmark = [pytest.mark.suite("rebuild"), pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.suite("reprovision"), pytest.mark.timeout(2400)]
 
 SAME_NAMES = {"cp1": "cp1", "cp2": "cp2", "cp3": "cp3"}
 
@@ -115,7 +115,7 @@ def test_replaces_a_minority_and_then_a_majority_without_losing_data(
         site.wait_for_scheduled_snapshot(user)
 
 
-@pytest.mark.suite("rebuild-resume")
+@pytest.mark.suite("reprovision-resume")
 @pytest.mark.parametrize("lost", [["cp3"], ["cp2", "cp3"], ["cp1", "cp2", "cp3"]], ids=["minority", "majority", "all"])
 def test_resumes_after_being_killed_at_each_step(make_site: Callable[..., ProductionSite], lost: list[str]) -> None:
     site = make_site(ProductionSite, 3)
@@ -132,7 +132,7 @@ def test_resumes_after_being_killed_at_each_step(make_site: Callable[..., Produc
     site.assert_same_cluster(SAME_NAMES)
 
 
-@pytest.mark.suite("rebuild-faults")
+@pytest.mark.suite("reprovision-faults")
 def test_resumes_on_another_machine_after_the_new_machines_lose_power(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(ProductionSite, 3)
     user = site.save_snapshot()
@@ -150,7 +150,7 @@ def test_resumes_on_another_machine_after_the_new_machines_lose_power(make_site:
     site.assert_same_cluster(SAME_NAMES)
 
 
-@pytest.mark.suite("rebuild-abort")
+@pytest.mark.suite("reprovision-abort")
 @pytest.mark.parametrize("lost", [["cp3"], ["cp2", "cp3"], ["cp1", "cp2", "cp3"]], ids=["minority", "majority", "all"])
 def test_abort_makes_the_machines_blank_again(make_site: Callable[..., ProductionSite], lost: list[str]) -> None:
     site = make_site(ProductionSite, 3)
@@ -198,7 +198,7 @@ def run_advice_on_worker(site: ProductionSite, user: User, marker: str) -> None:
         site.cluster.machines[WORKER].run("sh", "-c", command)
 
 
-@pytest.mark.suite("rebuild-endpoints")
+@pytest.mark.suite("reprovision-endpoints")
 def test_changes_an_endpoint_that_was_the_address_of_the_lost_machine(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(SiteWithoutEndpoint, 1)
     user = site.save_snapshot()
@@ -220,7 +220,7 @@ class SiteWithFirstNodeAsEndpoint(ProductionSite):
     endpoint = "10.0.0.1:6443"
 
 
-@pytest.mark.suite("rebuild-endpoints")
+@pytest.mark.suite("reprovision-endpoints")
 @pytest.mark.parametrize("lost", [["cp1"], ["cp1", "cp2"]], ids=["minority", "majority"])
 def test_changes_the_endpoint_on_surviving_nodes(make_site: Callable[..., ProductionSite], lost: list[str]) -> None:
     site = make_site(SiteWithFirstNodeAsEndpoint, 3)
@@ -235,7 +235,7 @@ def test_changes_the_endpoint_on_surviving_nodes(make_site: Callable[..., Produc
     site.assert_same_cluster(SAME_NAMES)
 
 
-@pytest.mark.suite("rebuild-faults")
+@pytest.mark.suite("reprovision-faults")
 def test_creates_new_keys_if_the_backup_has_none(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(ProductionSite, 1)
     user = site.save_snapshot(encrypts=False)  # An unencrypted snapshot has no keys.
@@ -277,7 +277,7 @@ def test_runs_on_the_new_machine_without_a_terminal(make_site: Callable[..., Pro
     site.assert_same_cluster({"cp1": "cp1"})
 
 
-@pytest.mark.suite("rebuild-faults")
+@pytest.mark.suite("reprovision-faults")
 def test_relaxes_webhooks_only_with_consent_and_until_the_run_ends(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(HardenedSite, 1)
     user = site.save_snapshot()

@@ -12,7 +12,7 @@ from builders.restore_output import assert_concise
 from etcd_dr.hints import hint_commands
 from real.kubeadm.machines import wait_for
 from real.kubeadm.production import WORKER
-from real.kubeadm.rebuilds import KILLED, fail, last_report, run, run_until_killed, succeed
+from real.kubeadm.reprovisioning import KILLED, fail, last_report, run, run_until_killed, succeed
 from real.kubeadm.sites import CREDENTIALS, STORE_FLAG
 from real.kubeadm.upgrades import UpgradeSite
 from real.kubeadm.user import User

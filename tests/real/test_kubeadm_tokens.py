@@ -1,4 +1,4 @@
-"""A rebuilt kubeadm node has a new sa.key. Existing tokens work again after the snapshot's key is restored.
+"""A reinstalled kubeadm node has a new sa.key. Existing tokens work again after the snapshot's key is restored.
 
 test_recovery_tokens.py checks that the tokens are rejected otherwise. It needs only an API server, and is much faster.
 """
@@ -43,7 +43,7 @@ _ROBOT = {
 }
 
 
-class RebuiltNode:
+class ReinstalledNode:
     """One node, a service account whose token is in a Secret, and the CLI on the test host."""
 
     def __init__(self, cluster: KubeadmCluster, kit: KubeadmAssets, etcd: Path) -> None:
@@ -146,7 +146,7 @@ class RebuiltNode:
 def test_old_token_works_in_a_pod_after_the_service_account_key_is_restored(
     kubeadm_cluster: Callable[[int], KubeadmCluster], kubeadm_assets: KubeadmAssets, kube_etcd: EtcdBinaries
 ) -> None:
-    node = RebuiltNode(kubeadm_cluster(1), kubeadm_assets, kube_etcd.etcd.parent)
+    node = ReinstalledNode(kubeadm_cluster(1), kubeadm_assets, kube_etcd.etcd.parent)
     assert _ROBOT_NAME in node.whoami_in_pod("before")
     node.run("snapshot", "save")
     node.reinstall()

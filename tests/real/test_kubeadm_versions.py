@@ -2,7 +2,7 @@
 
 A cluster for each version would take too long, so all versions share one node. Its kubelet is stopped, which lets each
 kubeadm store its own settings and manifests while etcd and the API server keep running. A restore on a blank machine
-then runs until it would start the kubelet. For complete rebuilds on other versions, see tests/README.md.
+then runs until it would start the kubelet. For complete recoveries on other versions, see tests/README.md.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from etcd_dr.workflows.kubeadm.machine_steps import _SKIPPED_INIT_PHASES
 from real.kubeadm.cluster import PATCHES, kubeadm_config
 from real.kubeadm.machines import Machine
 from real.kubeadm.production import api_server_settings, control_plane_files
-from real.kubeadm.rebuilds import fail
+from real.kubeadm.reprovisioning import fail
 from real.kubeadm.sites import CREDENTIALS, STORE_FLAG, KubeadmSite
 from real.peers.local_cluster import EtcdBinaries
 from skips import skip_for_missing_program

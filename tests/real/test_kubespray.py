@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from real.kubeadm.kubespray import CERTIFICATES, ETCD_CERTIFICATES, SCHEDULER_CONFIG, SECRETS_ENCRYPTION, KubespraySite
-from real.kubeadm.rebuilds import succeed
+from real.kubeadm.reprovisioning import succeed
 from real.kubeadm.sites import CREDENTIALS, STORE_FLAG
 from real.kubeadm.user import User
 
 pytestmark = [pytest.mark.suite("kubespray"), pytest.mark.timeout(2400)]
 
-REBUILD_FILES = {
+REPROVISION_FILES = {
     f"{CERTIFICATES}/ca.key",
     f"{ETCD_CERTIFICATES}/ca-key.pem",
     SCHEDULER_CONFIG,
@@ -28,14 +28,14 @@ REBUILD_FILES = {
 }
 
 
-def assert_newest_snapshot_has_all_files(user: User, paths: set[str] = REBUILD_FILES) -> None:
+def assert_newest_snapshot_has_all_files(user: User, paths: set[str] = REPROVISION_FILES) -> None:
     output = user.succeed(f"{CREDENTIALS}\netcd-dr snapshot show latest {STORE_FLAG} -o json").stdout
-    companions = json.loads(output)["manifest"]["companions"]
-    assert {f"/{file['name'].partition('/')[2]}" for file in companions["files"]} >= paths
-    assert not companions.get("missing")
+    control_plane_files = json.loads(output)["manifest"]["companions"]
+    assert {f"/{file['name'].partition('/')[2]}" for file in control_plane_files["files"]} >= paths
+    assert not control_plane_files.get("missing")
 
 
-def test_restores_and_rebuilds_a_cluster_that_was_installed_by_the_readme(
+def test_restores_and_reprovisions_a_cluster_that_was_installed_by_the_readme(
     make_site: Callable[..., KubespraySite], stock_program: Callable[[str], Path]
 ) -> None:
     site = make_site(KubespraySite, 1)
@@ -61,7 +61,9 @@ def test_restores_and_rebuilds_a_cluster_that_was_installed_by_the_readme(
     site.assert_same_cluster({"new1": "cp1"})
     site.kubectl("-n", "kube-system", "rollout", "status", "deployment/etcd-dr")
     site.kubectl("-n", "kube-system", "exec", "deployment/etcd-dr", "--", "etcd-dr", "snapshot", "save")
-    assert_newest_snapshot_has_all_files(user, {path for path in REBUILD_FILES if "/kubernetes/kubelet" not in path})
+    assert_newest_snapshot_has_all_files(
+        user, {path for path in REPROVISION_FILES if "/kubernetes/kubelet" not in path}
+    )
 
 
 def test_a_manual_snapshot_includes_the_files_on_a_node_and_over_ssh(make_site: Callable[..., KubespraySite]) -> None:

@@ -7,9 +7,9 @@ from collections.abc import Callable
 import pytest
 
 from real.kubeadm.kubespray import KubespraySite
-from real.kubeadm.rebuilds import KILLED, assert_blank, last_report, run_until_killed, succeed
+from real.kubeadm.reprovisioning import KILLED, assert_blank, last_report, run_until_killed, succeed
 
-pytestmark = [pytest.mark.suite("kubespray-rebuild"), pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.suite("kubespray-reprovision"), pytest.mark.timeout(2400)]
 
 
 def test_replaces_all_machines_and_then_some_of_them(make_site: Callable[..., KubespraySite]) -> None:

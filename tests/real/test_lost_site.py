@@ -13,11 +13,11 @@ from real.kubeadm import hardening
 from real.kubeadm.cluster import IGNORED_PREFLIGHT_ERRORS
 from real.kubeadm.machines import Machine
 from real.kubeadm.production import ProductionSite
-from real.kubeadm.rebuilds import FLAGS, assert_blank, fail, last_report, run
+from real.kubeadm.reprovisioning import FLAGS, assert_blank, fail, last_report, run
 from real.kubeadm.sites import CREDENTIALS
 from real.kubeadm.user import User
 
-pytestmark = [pytest.mark.suite("rebuild-site"), pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.suite("reprovision-site"), pytest.mark.timeout(2400)]
 
 
 class SiteWithKms(ProductionSite):
@@ -57,7 +57,7 @@ def restore_commands_in_status(site: ProductionSite, user: User) -> list[str]:
     return [command for finding in relaxed for command in hint_commands(finding["next_step"])]
 
 
-def test_rebuilds_a_lost_site_and_joins_a_worker_by_the_printed_commands(
+def test_reprovisions_a_lost_site_and_joins_a_worker_by_the_printed_commands(
     make_site: Callable[..., SiteWithKms], stock_program: Callable[[str], Path]
 ) -> None:
     site = make_site(SiteWithKms, 1)

@@ -14,7 +14,7 @@ from real.kubeadm.applications import Applications
 from real.kubeadm.disasters import ALL_CERTIFICATES, expire_files
 from real.kubeadm.operator_replicas import assert_replicas_are_spread
 from real.kubeadm.production import WORKER, ProductionSite
-from real.kubeadm.rebuilds import last_report, recovery_files
+from real.kubeadm.reprovisioning import last_report, recovery_files
 from real.kubeadm.sites import CREDENTIALS
 from real.kubeadm.user import User
 from real.readme_sandbox import REPLACE_MACHINES, RESTORE, TEST_RECOVERY
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.suite("cluster"), pytest.mark.timeout(2700)]
 ETCD_MANIFEST = "/etc/kubernetes/manifests/etcd.yaml"
 
 
-def test_backs_up_restores_and_rebuilds_the_cluster(
+def test_backs_up_restores_and_reprovisions_the_cluster(
     make_site: Callable[..., ProductionSite], stock_program: Callable[[str], Path]
 ) -> None:
     site = make_site(ProductionSite, 3)
@@ -45,12 +45,12 @@ def test_backs_up_restores_and_rebuilds_the_cluster(
     applications.wait_for_database(16)
     applications.assert_unharmed()
 
-    # The rebuild must select a snapshot from after the restore.
+    # Reprovisioning must select a snapshot from after the restore.
     revision = site.kubectl("create", "configmap", "after-the-restore", "-o", "jsonpath={.metadata.resourceVersion}")
     site.wait_for_scheduled_snapshot(user, min_revision=int(revision))
 
     site.replace_machines(["cp1", "cp2", "cp3"], {"new1": 7, "new2": 8, "new3": 9})
-    rebuild_on_blank_machines(site, user)
+    reprovision_on_blank_machines(site, user)
 
     assert site.get_json("configmap", "after-the-restore")
     applications.assert_unharmed()
@@ -83,7 +83,7 @@ def restore_in_place(site: ProductionSite, user: User, snapshot: str) -> None:
     site.assert_same_cluster({"cp1": "cp1", "cp2": "cp2", "cp3": "cp3"})
 
 
-def rebuild_on_blank_machines(site: ProductionSite, user: User) -> None:
+def reprovision_on_blank_machines(site: ProductionSite, user: User) -> None:
     result = user.run_in_terminal(f"{CREDENTIALS}\n{REPLACE_MACHINES.replace('--new-node cp', '--new-node new')}")
 
     assert result.status == 0, result.output

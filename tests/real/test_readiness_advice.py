@@ -71,7 +71,7 @@ class Site:
         self.config["stores"].append({"name": "copy", "directory": {"path": str(self.directory / "copy")}})
         self.cluster["copies"] = [{"store": "copy"}]
 
-    def add_companion(self) -> Path:
+    def add_control_plane_file(self) -> Path:
         file = self.directory / "sa.key"
         file.write_text("secret")
         self.cluster["control_plane_files"] = {"files": [str(file)]}
@@ -166,14 +166,14 @@ def damage_the_copy(site: Site) -> None:
     overwrite(next(site.directory.glob("copy/v1/prod/snapshots/*/data")), b"")
 
 
-def lose_companions(site: Site) -> None:
-    site.add_companion()
+def lose_control_plane_files(site: Site) -> None:
+    site.add_control_plane_file()
     (site.save() / "companions").unlink()
 
 
 def stop_storing_a_key_file(site: Site) -> None:
     shutil.rmtree(site.directory / "store/v1")
-    site.add_companion()
+    site.add_control_plane_file()
     site.save()
     del site.cluster["control_plane_files"]
     site.save()
@@ -206,8 +206,8 @@ def delete_a_signed_snapshot(site: Site) -> None:
         ("drill.failed", fail_a_drill),
         ("copy.missing", Site.add_copy),
         ("copy.damaged", damage_the_copy),
-        ("companions.missing", Site.add_companion),
-        ("companions.missing", lose_companions),
+        ("companions.missing", Site.add_control_plane_file),
+        ("companions.missing", lose_control_plane_files),
         ("companions.fewer", stop_storing_a_key_file),
         ("signature.none", Site.enable_signing),
         ("signature.missing", save_without_signing),

@@ -40,8 +40,8 @@ class NodeWithTokens:
         unit.write_text(f"[Service]\nExecStart={' '.join(server.command)}\n")
         recipient = self.nodes.cli("config", "keygen", "--to", directory / "age.key").out.split()[0]
         self.nodes.document["encryption"] = {"recipients": [recipient], "identity_files": [str(directory / "age.key")]}
-        companions = {"node_files": [str(unit), str(server.token_key)]}
-        self.nodes.document["clusters"][0]["control_plane_files"] = companions
+        control_plane_files = {"node_files": [str(unit), str(server.token_key)]}
+        self.nodes.document["clusters"][0]["control_plane_files"] = control_plane_files
         self.nodes.write()
         kubeconfig = yaml.safe_load(server.service_account_kubeconfig("default", self._make_account()).read_text())
         self._token = kubeconfig["users"][0]["user"]["token"]

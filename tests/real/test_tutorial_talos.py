@@ -19,7 +19,7 @@ import pytest
 import yaml
 from kubernetes.client import CoreV1Api
 
-from etcd_dr.domain.snapshots.rebuild_check import EXTENSION_AUTHENTICATION
+from etcd_dr.domain.snapshots.reprovision_check import EXTENSION_AUTHENTICATION
 from real.helm_chart import PROJECT, RenderedChart, manifests
 from real.peers.local_cluster import EtcdBinaries
 from real.peers.s3_server import S3Server

@@ -11,7 +11,7 @@ from real.kubeadm import addons
 from real.kubeadm.applications import Applications
 from real.kubeadm.machines import wait_for
 from real.kubeadm.production import ENCRYPTION_CONFIG, WORKER, ProductionSite
-from real.kubeadm.rebuilds import FLAGS, KILLED, last_report, run_until_killed, succeed
+from real.kubeadm.reprovisioning import FLAGS, KILLED, last_report, run_until_killed, succeed
 from real.kubeadm.sites import CREDENTIALS, KubeadmSite
 
 pytestmark = [pytest.mark.suite("workloads"), pytest.mark.timeout(2400)]

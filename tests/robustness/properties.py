@@ -75,8 +75,10 @@ def check_values(
         if was_verified and was_rebuilt and is_flipped:
             witness = witness or before.find_other_survivor(key, head)
         if witness or not is_flipped:
-            proof = f", although {witness} has the correct value" if witness else ""
-            raise Violation("3-damaged-value", f"the value of {key.decode()} is wrong at {describe(head)}{proof}")
+            verification = f", although {witness} has the correct value" if witness else ""
+            raise Violation(
+                "3-damaged-value", f"the value of {key.decode()} is wrong at {describe(head)}{verification}"
+            )
     if wrong:
         raise UndetectableDamage
     return head

@@ -24,7 +24,7 @@ from etcd_dr.ports.signatures import Signatures
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import list_changes
 from etcd_dr.workflows.changes.store import RecordedBatch, store_segment
-from etcd_dr.workflows.companions import CompanionRequest
+from etcd_dr.workflows.control_plane_files import ControlPlaneFileRequest
 from etcd_dr.workflows.copies.changes import copy_changes
 from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome
 from etcd_dr.workflows.copies.repair import repair_snapshot
@@ -69,10 +69,12 @@ class MemoryStore:
     def segments(self) -> list[Segment]:
         return list_changes(self.archive)
 
-    def save(self, companions: CompanionRequest | None = None) -> Snapshot:
+    def save(self, control_plane_files: ControlPlaneFileRequest | None = None) -> Snapshot:
         self.env.clock.advance(60)
         request = TakeSnapshotRequest(reason="on-demand", taken_by="test")
-        return take_snapshot(request, dependencies=replace(self._tools(), companions=companions)).snapshot
+        return take_snapshot(
+            request, dependencies=replace(self._tools(), control_plane_files=control_plane_files)
+        ).snapshot
 
     def verify(self, snapshot: Snapshot) -> VerifyOutcome:
         self.env.clock.advance(60)

@@ -30,7 +30,10 @@ def test_verifies_each_store_but_decodes_only_once(cluster: CopiedCluster, monke
 
     result = cluster.snapshot("verify", "--level", "intact", "--identity", cluster.identity_file, "-o", "json")
 
-    levels = [[proof["level"] for proof in store["verified"][0]["proofs"]] for store in result.document["stores"]]
+    levels = [
+        [verification["level"] for verification in store["verified"][0]["proofs"]]
+        for store in result.document["stores"]
+    ]
     assert result.status == 0
     assert decode.call_count == 1
     assert levels == [["stored", "intact"]] * 2

@@ -221,7 +221,10 @@ def test_encrypted_snapshot_requires_its_identity(snapshot_cli: SnapshotCommands
     assert [skipped["code"] for skipped in without_key.document["verified"][0]["not_made"]] == [
         "codec.identity_missing"
     ]
-    assert [proof["level"] for proof in with_key.document["verified"][0]["proofs"]] == ["stored", "intact"]
+    assert [verification["level"] for verification in with_key.document["verified"][0]["proofs"]] == [
+        "stored",
+        "intact",
+    ]
     assert not snapshot_cli.target.exists()
 
 

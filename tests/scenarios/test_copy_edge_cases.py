@@ -139,7 +139,7 @@ def test_snapshot_without_embedded_results_is_copied_and_gets_lost_results_back(
     main: MemoryStore, offsite: MemoryStore
 ) -> None:
     snapshot = main.save()
-    main.archive.write(main.layout.manifest(snapshot.id), snapshot.manifest.replace(proofs_at_commit={}))
+    main.archive.write(main.layout.manifest(snapshot.id), snapshot.manifest.replace(verifications_at_commit={}))
     offsite.copy_from(main)
     assert offsite.catalog.newest.is_verified
     for entry in list(offsite.objects.list(offsite.layout.verifications(snapshot.id))):

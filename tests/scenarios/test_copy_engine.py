@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from builders.recovery import make_empty_plan
-from etcd_dr.adapters.companions import LocalCompanionSource
+from etcd_dr.adapters.control_plane_files import LocalControlPlaneFileSource
 from etcd_dr.config.cluster import ChangeLogSection, ControlPlaneFilesSection
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.domain.retention.policy import RetentionPolicy
@@ -18,7 +18,7 @@ from etcd_dr.domain.snapshots.verification import VerificationLevel, Verificatio
 from etcd_dr.errors import ForeignCluster, ObjectLocked, SnapshotDamaged, StoreDenied, StoreUnreachable
 from etcd_dr.ports.signatures import NO_SIGNATURES
 from etcd_dr.workflows.clusters import read_marker
-from etcd_dr.workflows.companions import CompanionRequest
+from etcd_dr.workflows.control_plane_files import ControlPlaneFileRequest
 from etcd_dr.workflows.copies.chain import copy_removal_history
 from etcd_dr.workflows.copies.outcome import CopyDestination
 from etcd_dr.workflows.copies.recoveries import copy_recoveries
@@ -543,28 +543,30 @@ def test_truncated_segment_is_replaced_and_not_copied_back(
 
 
 @pytest.fixture
-def companions(tmp_path: Path) -> CompanionRequest:
+def control_plane_files(tmp_path: Path) -> ControlPlaneFileRequest:
     (tmp_path / "ca.key").write_text("private key")
-    return CompanionRequest([LocalCompanionSource([str(tmp_path / "ca.key")])], ControlPlaneFilesSection())
+    return ControlPlaneFileRequest(
+        [LocalControlPlaneFileSource([str(tmp_path / "ca.key")])], ControlPlaneFilesSection()
+    )
 
 
-def test_companion_files_are_copied_and_repaired(
-    main: MemoryStore, offsite: MemoryStore, companions: CompanionRequest
+def test_control_plane_files_are_copied_and_repaired(
+    main: MemoryStore, offsite: MemoryStore, control_plane_files: ControlPlaneFileRequest
 ) -> None:
-    snapshot = main.save(companions)
+    snapshot = main.save(control_plane_files)
     offsite.copy_from(main)
-    offsite.objects.flip_bit(offsite.layout.companions(snapshot.id), offset=-1)
+    offsite.objects.flip_bit(offsite.layout.control_plane_files(snapshot.id), offset=-1)
 
     offsite.repair_from(main, snapshot)
 
     assert offsite.contents == main.contents
 
 
-def test_database_is_copied_without_its_damaged_companion_files(
-    main: MemoryStore, offsite: MemoryStore, companions: CompanionRequest
+def test_database_is_copied_without_its_damaged_control_plane_files(
+    main: MemoryStore, offsite: MemoryStore, control_plane_files: ControlPlaneFileRequest
 ) -> None:
-    snapshot = main.save(companions)
-    main.objects.flip_bit(main.layout.companions(snapshot.id), offset=-1)
+    snapshot = main.save(control_plane_files)
+    main.objects.flip_bit(main.layout.control_plane_files(snapshot.id), offset=-1)
 
     outcome = offsite.copy_from(main)
 

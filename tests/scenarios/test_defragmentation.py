@@ -130,7 +130,7 @@ def start_snapshot_upload(env: FakeEnvironment) -> None:
 def start_defragmentation_elsewhere(env: FakeEnvironment, *, seconds: float = 150) -> None:
     now = env.clock.now()
     running = Defragmentation(member="m2", member_id="2", by="bob", begun_at=now, seconds=seconds, before_bytes=1)
-    write_maintenance_record(env.archive, MaintenanceRecord(under_way=running))
+    write_maintenance_record(env.archive, MaintenanceRecord(in_progress=running))
 
 
 def run_job(
@@ -268,7 +268,7 @@ def test_final_check_detects_a_voter_that_stopped_after_planning(
 
     assert outcome.reason is DefragmentationBlockReason.QUORUM
     assert maintenance.defragmented == []
-    assert read_maintenance_record(operator.archive).under_way is None
+    assert read_maintenance_record(operator.archive).in_progress is None
 
 
 def test_final_check_detects_a_recovery_that_started_after_planning(
@@ -280,7 +280,7 @@ def test_final_check_detects_a_recovery_that_started_after_planning(
 
     assert outcome.reason is DefragmentationBlockReason.RECOVERY
     assert maintenance.defragmented == []
-    assert read_maintenance_record(operator.archive).under_way is None
+    assert read_maintenance_record(operator.archive).in_progress is None
 
 
 def test_leftovers_of_crashed_processes_expire(operator: OperatorHarness, maintenance: FakeMaintenance) -> None:
@@ -304,7 +304,7 @@ def test_defragments_no_member_after_a_store_error_or_a_cancellation(
         maintenance.defragmenter().defragment_next()
 
     assert maintenance.defragmented == []
-    assert read_maintenance_record(operator.archive).under_way is None
+    assert read_maintenance_record(operator.archive).in_progress is None
 
 
 def test_defragments_the_leader_last_even_after_an_election(

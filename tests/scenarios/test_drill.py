@@ -13,7 +13,7 @@ import pytest
 
 from builders.environment import FakeEnvironment
 from etcd_dr import errors
-from etcd_dr.adapters.companions import LocalCompanionSource
+from etcd_dr.adapters.control_plane_files import LocalControlPlaneFileSource
 from etcd_dr.adapters.kubernetes.encryption import read_keys
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.scratch import LocalScratchDirectories
@@ -52,7 +52,7 @@ class DrillRunner:
         self,
         snapshot: Snapshot,
         *,
-        key_file: LocalCompanionSource | None = None,
+        key_file: LocalControlPlaneFileSource | None = None,
         objective: timedelta | None = None,
         scratch: Path | None = None,
         restore_point: DrillRestorePoint | None = None,
@@ -243,7 +243,7 @@ def test_reports_a_wrong_key_file_without_failing(env: FakeEnvironment, drill: D
     snapshot = env.take_snapshot().snapshot
     (tmp_path / "enc.yaml").write_bytes(encryption_config(("aescbc", "key1", bytes(range(32)))))
 
-    outcome = drill.run(snapshot, key_file=LocalCompanionSource([str(tmp_path / "enc.yaml")]))
+    outcome = drill.run(snapshot, key_file=LocalControlPlaneFileSource([str(tmp_path / "enc.yaml")]))
 
     [trial] = outcome.key_files
     assert trial.tried == 1
@@ -335,7 +335,7 @@ def test_drills_a_restore_point_in_addition_to_its_base_snapshot(
 
     outcome = drill.run(snapshot, restore_point=point)
 
-    trial = stored_drill_result(env).drill.moment
+    trial = stored_drill_result(env).drill.restore_point
     assert outcome.is_restorable
     assert len(drill.restorer.requests) == 2
     assert trial.result is VerificationResult.PASSED

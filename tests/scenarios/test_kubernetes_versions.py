@@ -12,7 +12,7 @@ from datetime import timedelta
 
 import pytest
 
-from builders.kubeadm_files import MANIFESTS, as_companions
+from builders.kubeadm_files import MANIFESTS, as_control_plane_files
 from builders.recovery import NODES, RecoveryHarness
 from builders.upgrade import ETCD, NEW, OLD, cluster_objects, manifests, node_object
 from etcd_dr.adapters.kubeadm.manifest import describe_pod
@@ -24,7 +24,7 @@ from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.kubeadm.steps import InitControlPlane, SwitchManifests, VerifyVersions
 from etcd_dr.domain.members.observation import Observation, ProbeResult
-from etcd_dr.domain.nodes.expectations import ControlPlaneFacts, Expectations, RebuildProblem
+from etcd_dr.domain.nodes.expectations import ControlPlaneFacts, Expectations, ReprovisionProblem
 from etcd_dr.domain.nodes.installation import KUBELET_CONFIG_FILE, UpgradeBackup
 from etcd_dr.domain.nodes.report import NodeReport, UnitState
 from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, MemberVerdict, QuorumStatus
@@ -150,7 +150,9 @@ class TestSnapshots:
         assert recovery.catalog.newest.summary.kubernetes_versions == expected
 
     def test_manifest_reveals_a_version_that_the_data_does_not_show_yet(self) -> None:
-        expects = with_manifest_versions(Expectations(kubernetes_versions=(OLD,)), as_companions(manifests("cp1", NEW)))
+        expects = with_manifest_versions(
+            Expectations(kubernetes_versions=(OLD,)), as_control_plane_files(manifests("cp1", NEW))
+        )
 
         assert expects.kubernetes_versions == (OLD, NEW)
 
@@ -163,14 +165,14 @@ class TestSnapshots:
             (all_at(OLD), "1.32.0", True),
         ],
     )
-    def test_mixed_minor_versions_prevent_a_rebuild(self, recovery, running, configured, has_conflict) -> None:
+    def test_mixed_minor_versions_prevent_reprovisioning(self, recovery, running, configured, has_conflict) -> None:
         save(recovery, cluster_objects(running, configured=configured))
         recovery.start_members()
         dependencies = replace(recovery.ports, key_files=KeyFiles(read_keys))
 
         result = take_snapshot(TakeSnapshotRequest(reason="on-demand", taken_by="test"), dependencies=dependencies)
 
-        failures = [problem.code for problem in result.snapshot.expects.rebuild if not problem.is_unknown]
+        failures = [problem.code for problem in result.snapshot.expects.reprovision if not problem.is_unknown]
         assert ("rebuild.version_conflict" in failures) is has_conflict
 
     @pytest.mark.parametrize(("last_day", "kept_days"), [("02-02", [3, 4]), ("02-03", [4]), ("02-04", [])])
@@ -390,11 +392,11 @@ def test_abort_requires_etcd_to_start_only_if_it_worked_before(recovery: Recover
     assert recovery.abort().state is RecoveryState.ABORTED
 
 
-def test_refuses_a_rebuild_that_would_install_an_older_version_than_the_data(recovery: RecoveryHarness) -> None:
+def test_refuses_to_install_an_older_version_than_the_data(recovery: RecoveryHarness) -> None:
     save(recovery, cluster_objects(all_at(OLD), configured="1.32.0"))
-    conflict = RebuildProblem(code="rebuild.version_conflict", summary="")
+    conflict = ReprovisionProblem(code="rebuild.version_conflict", summary="")
     catalog = catalog_of(
-        with_manifest(recovery.snapshot, expects=recovery.snapshot.expects.replace(rebuild=(conflict,)))
+        with_manifest(recovery.snapshot, expects=recovery.snapshot.expects.replace(reprovision=(conflict,)))
     )
     now = recovery.clock.now()
     inputs = AssessmentInput("prod", "static-pod", now, Observation(now, ()), catalog=ProbeResult(catalog))

@@ -144,7 +144,7 @@ def test_drills_a_point_in_time_if_changes_are_recorded(operator: OperatorHarnes
 
     [(_, verification)] = operator.catalog.drills
     assert verification.passed
-    assert verification.drill.moment.result is VerificationResult.PASSED
+    assert verification.drill.restore_point.result is VerificationResult.PASSED
 
 
 @pytest.mark.parametrize("selector", ["latest-verified", "latest"])

@@ -14,7 +14,7 @@ from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime
 from etcd_dr.domain.snapshots.snapshot import DataPresence
 from etcd_dr.domain.timestamps import format_rfc3339
-from etcd_dr.errors import ProofFailed, SnapshotDamaged, SnapshotNotFound, UsageError
+from etcd_dr.errors import SnapshotDamaged, SnapshotNotFound, SnapshotVerificationFailed, UsageError
 from fakes.changes import RecordedLog
 from scenarios.recorded_cluster import SECOND, RecordedCluster
 
@@ -213,7 +213,7 @@ def test_verify_fails_the_log_but_not_the_snapshot_if_their_hashes_differ(record
     result = recorded.run("snapshot", "verify", snapshot.id, "-o", "json")
 
     [verified] = result.document["verified"]
-    assert result.status == ProofFailed.exit_status
+    assert result.status == SnapshotVerificationFailed.exit_status
     assert not verified["is_damaged"]
     assert verified["changes"]["result"] == "failed"
     assert "HashKV" in verified["changes"]["detail"]

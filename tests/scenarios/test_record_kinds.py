@@ -18,7 +18,7 @@ from pydantic import BaseModel
 
 from builders.recovery import make_empty_plan
 from etcd_dr import domain
-from etcd_dr.adapters.companions import LocalCompanionSource
+from etcd_dr.adapters.control_plane_files import LocalControlPlaneFileSource
 from etcd_dr.config.cluster import ChangeLogSection, RetentionSection
 from etcd_dr.domain import layout as layout_module
 from etcd_dr.domain.defragmentation import MaintenanceRecord
@@ -28,7 +28,7 @@ from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLoc
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.errors import ObjectLocked, StoreDenied
 from etcd_dr.workflows.clusters import read_marker
-from etcd_dr.workflows.companions import CompanionRequest
+from etcd_dr.workflows.control_plane_files import ControlPlaneFileRequest
 from etcd_dr.workflows.copies.awaited import AwaitedSnapshots
 from etcd_dr.workflows.copies.inventory import StoreInventory
 from etcd_dr.workflows.copies.outcome import CopyDestination
@@ -110,7 +110,10 @@ def add_snapshot_records(operator: OperatorWithCopies) -> None:
     deleted = env.take_snapshot().snapshot
     env.clock.advance(60)
     (env.directory / "ca.key").write_text("private key")
-    tools = replace(env.ports, companions=CompanionRequest([LocalCompanionSource([str(env.directory / "ca.key")])]))
+    tools = replace(
+        env.ports,
+        control_plane_files=ControlPlaneFileRequest([LocalControlPlaneFileSource([str(env.directory / "ca.key")])]),
+    )
     snapshot = take_snapshot(TakeSnapshotRequest(reason="on-demand", taken_by="alice"), dependencies=tools).snapshot
     delete_snapshot(archive, deleted, env.catalog, force=False)
     attest_snapshot(SigningCandidate(snapshot), by="alice", archive=archive)

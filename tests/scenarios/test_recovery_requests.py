@@ -306,14 +306,14 @@ def test_suggested_command_selects_an_option_that_still_needs_approval(
     recovery.quorum = QuorumStatus.HELD
     create_request(api, way="rebuild", member="m9")
     driver.reconcile()
-    restore = next(option for option in driver.details.options if option.way == "restore")
+    restore = next(option for option in driver.details.options if option.method == "restore")
 
     patch_spec(api, **spec_patches(restore.choose)[0])
     driver.reconcile()
 
     spec = driver.request.recovery_spec.model_dump(exclude_defaults=True)
     assert spec == {"rollBack": True, "snapshot": str(recovery.snapshot.id)}
-    assert driver.details.plan.way == "restore"
+    assert driver.details.plan.method == "restore"
     driver.assert_phase(RequestPhase.AWAITING_APPROVAL)
     assert_not_started(recovery)
 

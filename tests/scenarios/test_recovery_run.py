@@ -409,7 +409,7 @@ def test_another_user_can_read_the_status_and_must_take_over_explicitly(recovery
 
     [failed] = [step.id for step in status.steps if step.state == "failed"]
     assert "place-data-cp2" in failed
-    assert status.state == RecoveryState.UNDER_WAY
+    assert status.state == RecoveryState.IN_PROGRESS
     assert (status.lock and status.lock.by) == ALICE
     assert status.last_failure is not None
     assert status.commands == (command("resume", recovery), command("abort", recovery))
@@ -504,7 +504,7 @@ def test_failed_abort_can_be_retried_and_hints_match_the_recovery_state(recovery
     recovery.run_until_node_fails("start_etcd", node="cp1")
     recovery.control_plane.node("cp2").drop_connection("revert_data")
 
-    under_way = run_expecting_usage_error(recovery)
+    in_progress = run_expecting_usage_error(recovery)
     with pytest.raises(StepFailed) as abort_failure:
         recovery.abort()
     with pytest.raises(UsageError) as aborting:
@@ -512,9 +512,9 @@ def test_failed_abort_can_be_retried_and_hints_match_the_recovery_state(recovery
     assert recovery.abort().state is RecoveryState.ABORTED
     aborted = run_expecting_usage_error(recovery)
 
-    states = [error.context["state"] for error in (under_way, aborting.value, aborted)]
+    states = [error.context["state"] for error in (in_progress, aborting.value, aborted)]
     assert states == ["under-way", "aborting", "aborted"]
-    assert command("resume", recovery) in under_way.next_step
+    assert command("resume", recovery) in in_progress.next_step
     assert command("abort", recovery) in abort_failure.value.next_step
     assert "recover resume" not in abort_failure.value.next_step
     assert "recover plan" in aborted.next_step

@@ -56,7 +56,7 @@ def failed_repair(runner: TalosRunner) -> Plan:
     runner.cp1.fail("EtcdDefragment", MemberUnreachable("no route"))
     with pytest.raises(StepFailed):
         runner.run(plan)
-    assert read_recovery(plan.recovery_id, runner.ports.journal, archive=None).state is RecoveryState.UNDER_WAY
+    assert read_recovery(plan.recovery_id, runner.ports.journal, archive=None).state is RecoveryState.IN_PROGRESS
     return plan
 
 

@@ -97,7 +97,10 @@ def test_deletes_the_manifest_first_and_writes_a_removal_record(env: FakeEnviron
     assert env.events.names == ["retention.removed", "retention.removed", "retention.applied"]
     assert record.removed.id == str(AUG_17.id)
     assert record.removed.removed_by == "retention"
-    assert {entry.level: entry.result for entry in record.removed.proofs} == {"stored": "passed", "intact": "passed"}
+    assert {entry.level: entry.result for entry in record.removed.verifications} == {
+        "stored": "passed",
+        "intact": "passed",
+    }
     assert not env.apply_retention(KEEP_TWO).removed
 
     # The sweep eventually deletes the removal records.

@@ -296,8 +296,8 @@ def test_verifications_embedded_in_the_manifest_are_only_a_cache(env: FakeEnviro
     assert listed.is_verified
     assert [object_key for operation, object_key in env.store.calls if operation == "get"] == [key]
 
-    copies = {name: {"version": 1, "level": "notarised"} for name in listed.manifest.proofs_at_commit}
-    env.store.add_object(key, canonical_json(listed.manifest.replace(proofs_at_commit=copies)))
+    copies = {name: {"version": 1, "level": "notarised"} for name in listed.manifest.verifications_at_commit}
+    env.store.add_object(key, canonical_json(listed.manifest.replace(verifications_at_commit=copies)))
     assert env.catalog.snapshots[0].verifications == listed.verifications
 
     env.store.add_object(key, canonical_json(listed.manifest))

@@ -202,7 +202,7 @@ def test_checks_the_remaining_objects_for_locks_if_a_listed_object_is_missing(en
 def test_removal_record_preserves_the_recovery_time_of_a_drill() -> None:
     drilled = with_verification(STORED, VerificationLevel.RESTORABLE, drill=DrillRecord(phases={}, rto_seconds=42))
 
-    rto_by_level = {verification.level: verification.rto_seconds for verification in removal_of(drilled).proofs}
+    rto_by_level = {verification.level: verification.rto_seconds for verification in removal_of(drilled).verifications}
 
     assert rto_by_level[VerificationLevel.RESTORABLE] == 42
 
@@ -217,7 +217,7 @@ def test_removal_record_preserves_the_comparison_with_the_change_log() -> None:
 
 
 def test_removal_record_omits_the_verifications_of_an_untrusted_snapshot() -> None:
-    assert removal_of(replace(STORED, signature=UNSIGNED)).proofs == ()
+    assert removal_of(replace(STORED, signature=UNSIGNED)).verifications == ()
 
 
 def test_warns_if_the_store_has_no_space_for_the_record_even_after_the_deletion(env: FakeEnvironment) -> None:

@@ -15,7 +15,7 @@ from etcd_dr.adapters.scratch import LocalScratchDirectories
 from etcd_dr.config.cluster import DrillSection
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.domain.snapshots.companions import CompanionFile, companion_name
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile, control_plane_file_name
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.errors import EtcdDrError, ForeignCluster, ObjectMissing, SnapshotDamaged, StoreDenied, StoreUnreachable
 from etcd_dr.ports.files import GatheredFiles
@@ -23,7 +23,7 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.changes.replay import ChangeReplay
 from etcd_dr.workflows.clusters import read_marker
-from etcd_dr.workflows.companions import read_companions, store_companions
+from etcd_dr.workflows.control_plane_files import read_control_plane_files, store_control_plane_files
 from etcd_dr.workflows.fallback import read_all_stores
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.drill import DrillOutcome, drill_restore
@@ -81,16 +81,21 @@ class TwoStores:
         self.directory = directory
         self.source = RecordedCluster(directory)
         self.snapshot = self.source.base
-        self.companion = CompanionFile(companion_name("cp1", "/etc/kubernetes/pki/ca.crt"), 0o600, b"certificate")
-        self.companion_facts = store_companions(
-            self.source.env.archive, self.snapshot.id, GatheredFiles((self.companion,)), encoder=self.source.env.encoder
+        self.control_plane_file = ControlPlaneFile(
+            control_plane_file_name("cp1", "/etc/kubernetes/pki/ca.crt"), 0o600, b"certificate"
+        )
+        self.control_plane_file_facts = store_control_plane_files(
+            self.source.env.archive,
+            self.snapshot.id,
+            GatheredFiles((self.control_plane_file,)),
+            encoder=self.source.env.encoder,
         )
         self.main = self._create_store("main")
         self.offsite = self._create_store("offsite")
         self.archive = replace(self.main, copies=(self.offsite,))
         layout = self.source.env.layout
         self.data_path = layout.data(self.snapshot.id).removeprefix(layout.root)
-        self.companions_path = layout.companions(self.snapshot.id).removeprefix(layout.root)
+        self.control_plane_files_path = layout.control_plane_files(self.snapshot.id).removeprefix(layout.root)
         self.segment_paths = [segment.key(layout).removeprefix(layout.root) for segment in self.source.segments]
         self.source.env.clock.advance(60)
 
@@ -256,14 +261,14 @@ def test_reports_damage_only_if_every_store_was_read(
 
 
 @pytest.mark.parametrize("fault", [disconnect, delete, corrupt])
-def test_reads_companion_files_from_the_copy(stores: TwoStores, fault: Fault) -> None:
-    fault(stores.main, stores.companions_path)
+def test_reads_control_plane_files_from_the_copy(stores: TwoStores, fault: Fault) -> None:
+    fault(stores.main, stores.control_plane_files_path)
 
-    files = read_companions(
-        stores.archive, stores.snapshot.id, stores.companion_facts, decoder=stores.source.env.decoder
+    files = read_control_plane_files(
+        stores.archive, stores.snapshot.id, stores.control_plane_file_facts, decoder=stores.source.env.decoder
     )
 
-    assert files == (stores.companion,)
+    assert files == (stores.control_plane_file,)
 
 
 @pytest.mark.parametrize("fault", [delete, corrupt, truncate])

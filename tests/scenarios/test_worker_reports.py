@@ -1,4 +1,4 @@
-"""After a rebuild, the workers' heartbeats decide what remains to be done, whatever the earlier probe has found."""
+"""After reprovisioning, the workers' heartbeats decide what remains to be done, whatever the earlier probe has found."""
 
 from __future__ import annotations
 

@@ -198,7 +198,7 @@ groups:
             database. For the next step, run {{ $status }}.
           runbook_url: {{ $runbooks }}/snapshots.md
           runbook_command: etcd-dr docs runbooks/snapshots
-      # When the newest snapshot has been [insufficient for a rebuild](concepts/recovery-readiness.md#loss-of-all-machines) for
+      # When the newest snapshot has been [insufficient for reprovisioning](concepts/recovery-readiness.md#loss-of-all-machines) for
       # 30 minutes
       - alert: EtcdDRNotRebuildable
         # Other alerts cover a cluster that has no snapshot to restore.

@@ -11,9 +11,9 @@ A denied lookup fails the release, so it is attempted only if an administrator i
 
 {{- /*
 The node's paths that the operator mounts below /host, as a YAML list: `kubeadmHostPaths`, and the directories outside
-/etc/kubernetes in which the cluster keeps certificates. No path contains a machine's name, so they survive a rebuild.
+/etc/kubernetes in which the cluster keeps certificates. No path contains a machine's name, so they fit new nodes.
 
-If an external etcd has its certificates elsewhere in /etc, as on Kubespray, all of /etc is mounted. A rebuild needs
+If an external etcd has its certificates elsewhere in /etc, as on Kubespray, all of /etc is mounted. Reprovisioning needs
 etcd's unit and /etc/etcd.env, which cannot be mounted alone, because they may not exist and are replaced when edited.
 */}}
 {{- define "etcd-dr.kubeadmHostPaths" -}}

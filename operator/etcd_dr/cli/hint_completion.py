@@ -68,7 +68,7 @@ class HintCompleter:
     def complete_error(self, error: EtcdDrError) -> None:
         error.next_step = self.complete(error.next_step)
         if isinstance(error, NothingPossible):
-            error.ways = [self.complete_document(method) for method in error.ways]
+            error.methods = [self.complete_document(method) for method in error.methods]
 
     def complete_document(self, fields: Mapping[str, Any]) -> dict[str, Any]:
         """Complete the hints and commands in a JSON result. The result must not contain data from etcd."""

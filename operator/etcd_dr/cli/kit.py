@@ -155,7 +155,9 @@ def _collect_kit_facts(access: ClusterAccess) -> KitFacts:
         nodes=tuple(f"{node.name} ({node.address or node.name})" for node in control_plane.nodes)
         if control_plane
         else (),
-        companions=tuple(file.name for file in manifest.companions.files) if manifest and manifest.companions else (),
+        control_plane_files=tuple(file.name for file in manifest.control_plane_files.files)
+        if manifest and manifest.control_plane_files
+        else (),
         other_keys=needed_keys(catalog.snapshots, in_use=frozenset(recipients)),
         signers=trusted_signers(target.trust, access.context.events),
         covered_until=changes.covered_until if changes is not None else None,

@@ -19,7 +19,7 @@ from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import STATUS_STYLES, Cell, Page, hint_block, key_value_table
 from etcd_dr.cli.parameters import NON_NEGATIVE
 from etcd_dr.cli.snapshots.drill import drill_table
-from etcd_dr.cli.snapshots.rebuild_status import rebuild_headline, rebuild_reasons
+from etcd_dr.cli.snapshots.reprovision_status import reprovision_headline, reprovision_reasons
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.readiness import DEFAULT_LISTED_DRILLS, ObjectivesDocument, ReadinessDocument
 from etcd_dr.domain.clock_skew import format_time_ago
@@ -224,14 +224,14 @@ def evaluate_store_readiness(
 
 def _readiness_page(invocation: Invocation, readiness: Readiness) -> Page:
     yield (f"recoverable now: {readiness.verdict.label}", STATUS_STYLES[readiness.verdict])
-    yield from rebuild_headline(readiness.rebuild)
+    yield from reprovision_headline(readiness.reprovision)
     if readiness.source is not None:
         yield ["", key_value_table(_readiness_rows(readiness))]
     shown = ShownAdvice()
     problems = group_by_cause((), complete_finding_hints(invocation, readiness.reasons))
     yield from problem_blocks(problems, verbose=True, shown=shown)
-    if readiness.rebuild.has_usable_snapshot:  # Otherwise, the problems above are the reason.
-        yield from rebuild_reasons(invocation, readiness.rebuild, shown=shown)
+    if readiness.reprovision.has_usable_snapshot:  # Otherwise, the problems above are the reason.
+        yield from reprovision_reasons(invocation, readiness.reprovision, shown=shown)
 
 
 def _readiness_rows(readiness: Readiness) -> _FactRows:

@@ -18,7 +18,7 @@ from etcd_dr.cli.process import home_directory
 from etcd_dr.config.model import NAMESPACE_PATTERN
 from etcd_dr.documents.operator import OperatorRequestDocument
 from etcd_dr.domain.operator.requests import DrillRequestResult, RequestKind, RequestPhase, RequestResource, RequestSpec
-from etcd_dr.errors import Busy, ProofFailed, RequestFailed, UsageError
+from etcd_dr.errors import Busy, RequestFailed, SnapshotVerificationFailed, UsageError
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 from etcd_dr.wiring.clients import open_request_api
 from etcd_dr.workflows.operator_requests import await_request
@@ -206,7 +206,7 @@ def _exit_status(request: RequestResource, *, waited: bool, kubectl: str) -> int
         passed = result.result == "passed"
     else:
         passed = result is not None and result.proven not in ("no", "damaged")
-    return 0 if passed else ProofFailed.exit_status
+    return 0 if passed else SnapshotVerificationFailed.exit_status
 
 
 def wrap_in_kubectl_exec(next_step: str, request: RequestResource, kubectl: str) -> str:

@@ -114,8 +114,10 @@ def _collect_status(selected: _SelectedCluster, context: Context) -> ClusterOver
 
 
 def _complete_readiness_hints(invocation: Invocation, readiness: Readiness) -> Readiness:
-    rebuild = replace(readiness.rebuild, reasons=complete_finding_hints(invocation, readiness.rebuild.reasons))
-    return replace(readiness, reasons=complete_finding_hints(invocation, readiness.reasons), rebuild=rebuild)
+    reprovision = replace(
+        readiness.reprovision, reasons=complete_finding_hints(invocation, readiness.reprovision.reasons)
+    )
+    return replace(readiness, reasons=complete_finding_hints(invocation, readiness.reasons), reprovision=reprovision)
 
 
 def _probe_members(selected: _SelectedCluster, context: Context) -> HealthMonitor | Failure:

@@ -14,7 +14,7 @@ from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.causes import Problem, group_by_cause
 from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus
-from etcd_dr.domain.readiness.rebuild import RebuildAnswer
+from etcd_dr.domain.readiness.reprovision import ReprovisionAnswer
 from etcd_dr.domain.readiness.verdict import ReadinessVerdict
 from etcd_dr.domain.status import BackupState, ClusterOverview, EtcdState, worst_status
 from etcd_dr.domain.text import format_count, format_duration, format_timestamp, singular_or_plural
@@ -40,10 +40,10 @@ _RECOVERY_ANSWERS = {
     ReadinessVerdict.NO: "not ready to recover",
     ReadinessVerdict.UNKNOWN: "readiness is unknown",
 }
-_REBUILD_ANSWERS = {
-    RebuildAnswer.YES: ("the backup can rebuild the cluster", ""),
-    RebuildAnswer.UNKNOWN: ("unknown whether the backup can rebuild the cluster", "doubtful"),
-    RebuildAnswer.NO: ("the backup cannot rebuild the cluster", "bad"),
+_REPROVISION_ANSWERS = {
+    ReprovisionAnswer.YES: ("the backup can rebuild the cluster", ""),
+    ReprovisionAnswer.UNKNOWN: ("unknown whether the backup can rebuild the cluster", "doubtful"),
+    ReprovisionAnswer.NO: ("those files are insufficient", "bad"),
 }
 _UNKNOWN = "unknown"
 _MAX_WARNINGS_THAT_CAN_WAIT = 2
@@ -163,7 +163,7 @@ def _count_hidden(problems: Sequence[Problem]) -> list[str]:
 def _urgent_problems(problems: Sequence[Problem], status: ClusterOverview) -> list[Problem]:
     """Return every fault. If nothing is broken, return the first warnings that can wait."""
     # The first line and the rows already state these problems, and fixing them does not end an outage.
-    deferred = {"schedule.none", *(reason.code for reason in status.readiness.rebuild.reasons)}
+    deferred = {"schedule.none", *(reason.code for reason in status.readiness.reprovision.reasons)}
     warnings = [problem for problem in problems if problem.severity.rank > Severity.INFO.rank]
     if faults := [problem for problem in warnings if not problem.can_wait and problem.cause.code not in deferred]:
         return faults
@@ -185,8 +185,8 @@ def _backup_rows(status: ClusterOverview) -> Iterator[tuple[Cell, Cell]]:
     yield "data at risk", _with_objective(_data_at_risk(status), "RPO", configured.rpo, status.rpo_status)
     if source is not None or configured.rto is not None:
         yield "recovery time", _with_objective(_recovery_time(status), "RTO", configured.rto, status.rto_status)
-    if readiness.rebuild.has_usable_snapshot:
-        yield "if all nodes are lost", _REBUILD_ANSWERS[readiness.rebuild.answer]
+    if readiness.reprovision.has_usable_snapshot:
+        yield "if all nodes are lost", _REPROVISION_ANSWERS[readiness.reprovision.answer]
 
 
 def _data_at_risk(status: ClusterOverview) -> str:

@@ -30,5 +30,5 @@ def command_error_document(error: EtcdDrError) -> CommandErrorDocument:
         context=dict(error.context),
     )
     if isinstance(error, NothingPossible):
-        document["ways"] = [dict(method) for method in error.ways]
+        document["ways"] = [dict(method) for method in error.methods]
     return document

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pydantic import Field
+
 from etcd_dr.documents.base import JsonDocument, only_with_copies
 from etcd_dr.documents.copy_commands import StoreCopyDocument
 from etcd_dr.documents.records import VerificationDocument
@@ -29,7 +31,7 @@ class SigningResultDocument(JsonDocument):
     snapshot: SnapshotDocument
     is_signed: bool
     problem: str | None
-    proofs: tuple[VerificationDocument, ...]
+    verifications: tuple[VerificationDocument, ...] = Field(serialization_alias="proofs")
     not_made: tuple[SkippedVerificationDocument, ...]
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Self
 
-from pydantic import ConfigDict
+from pydantic import ConfigDict, Field
 
 from etcd_dr.documents.base import JsonDocument, Timestamp
 from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome, ObjectRestoreResult, PlannedObject
@@ -141,7 +141,7 @@ class RestoredObjectDocument(_ObjectReferenceDocument):
     detail: str | None
     uid: str | None
     needs: RestoreApproval | None
-    way_on: str | None
+    next_step: str | None = Field(serialization_alias="way_on")
 
     @classmethod
     def of(cls, result: ObjectRestoreResult) -> Self:
@@ -155,7 +155,7 @@ class RestoredObjectDocument(_ObjectReferenceDocument):
             detail=result.detail or None,
             uid=result.uid or None,
             needs=result.required_approval,
-            way_on=result.next_step or None,
+            next_step=result.next_step or None,
         )
 
 
@@ -163,7 +163,7 @@ class OmittedObjectDocument(_ObjectReferenceDocument):
     reason: str | None
     needs: RestoreApproval | None = None
     command: str | None = None
-    way_on: str | None = None
+    next_step: str | None = Field(default=None, serialization_alias="way_on")
 
     @classmethod
     def of(
@@ -183,7 +183,7 @@ class OmittedObjectDocument(_ObjectReferenceDocument):
             reason=reason,
             needs=needs,
             command=command,
-            way_on=next_step or None,
+            next_step=next_step or None,
         )
 
 

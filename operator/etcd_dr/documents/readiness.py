@@ -9,7 +9,7 @@ from typing import Annotated, Self
 from pydantic import Field, PlainSerializer
 
 from etcd_dr.documents.base import Duration, ExactTimestamp, JsonDocument, Number, Seconds
-from etcd_dr.documents.rebuild import RebuildStatusDocument
+from etcd_dr.documents.reprovision import ReprovisionStatusDocument
 from etcd_dr.documents.verification import ListedDrillDocument
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.readiness.objectives import ObjectivesReport, ObjectiveStatus, RpoStatus, RtoBasis, RtoStatus
@@ -229,7 +229,7 @@ class ReadinessDocument(JsonDocument):
     loss_at_worst_seconds: Duration | None
     estimate: RecoveryEstimateDocument | None
     reasons: list[ReadinessReasonDocument]
-    rebuild: RebuildStatusDocument
+    reprovision: ReprovisionStatusDocument = Field(serialization_alias="rebuild")
     redundancy: RedundancyDocument | None = Field(default=None, exclude_if=lambda value: value is None)
 
     @classmethod
@@ -249,6 +249,6 @@ class ReadinessDocument(JsonDocument):
             loss_at_worst_seconds=None if readiness.rpo is None else readiness.rpo.projected,
             estimate=None if readiness.estimate is None else RecoveryEstimateDocument.of(readiness.estimate),
             reasons=[ReadinessReasonDocument.of(reason) for reason in readiness.reasons],
-            rebuild=RebuildStatusDocument.of(readiness.rebuild),
+            reprovision=ReprovisionStatusDocument.of(readiness.reprovision),
             redundancy=None if readiness.redundancy is None else RedundancyDocument.of(readiness.redundancy),
         )

@@ -21,16 +21,16 @@ from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.nodes.keys import KeyFile, NodeFingerprints
 from etcd_dr.domain.snapshots.manifest import (
-    CompanionEntry,
-    CompanionsFacts,
     ComparedChanges,
+    ControlPlaneFileEntry,
+    ControlPlaneFilesFacts,
     DatabaseFacts,
     ExternalBackupLocation,
     KeyFileTrial,
     LatePeriod,
     Manifest,
     MisrecordedEntry,
-    MissingCompanion,
+    MissingControlPlaneFile,
     SourceFacts,
     StageFacts,
     StoredHashKv,
@@ -219,7 +219,7 @@ class DrillRecordDocument(JsonDocument):
     restored_with: str
     started_with: str
     keys_compared: int
-    moment: DrilledRestorePointDocument | None
+    restore_point: DrilledRestorePointDocument | None = Field(serialization_alias="moment")
 
     @classmethod
     def of(cls, record: DrillRecord) -> Self:
@@ -230,7 +230,9 @@ class DrillRecordDocument(JsonDocument):
             restored_with=record.restored_with,
             started_with=record.started_with,
             keys_compared=record.keys_compared,
-            moment=DrilledRestorePointDocument.of(record.moment) if record.moment is not None else None,
+            restore_point=DrilledRestorePointDocument.of(record.restore_point)
+            if record.restore_point is not None
+            else None,
         )
 
 
@@ -413,44 +415,44 @@ class EncodingStageDocument(JsonDocument):
         return cls(name=stage.name, parameters=stage.parameters)
 
 
-class CompanionEntryDocument(JsonDocument):
+class ControlPlaneFileEntryDocument(JsonDocument):
     name: str
     size_bytes: int
     mode: int
 
     @classmethod
-    def of(cls, entry: CompanionEntry) -> Self:
+    def of(cls, entry: ControlPlaneFileEntry) -> Self:
         return cls(name=entry.name, size_bytes=entry.size_bytes, mode=entry.mode)
 
 
-class MissingCompanionDocument(JsonDocument):
+class MissingControlPlaneFileDocument(JsonDocument):
     name: str
     reason: str
 
     @classmethod
-    def of(cls, missing: MissingCompanion) -> Self:
+    def of(cls, missing: MissingControlPlaneFile) -> Self:
         return cls(name=missing.name, reason=missing.reason)
 
 
-class CompanionsDocument(JsonDocument):
+class ControlPlaneFilesDocument(JsonDocument):
     plain_digest: Digest
     plain_size_bytes: int
     stored_digest: Digest
     stored_size_bytes: int
     stages: tuple[EncodingStageDocument, ...]
-    files: tuple[CompanionEntryDocument, ...]
-    missing: tuple[MissingCompanionDocument, ...]
+    files: tuple[ControlPlaneFileEntryDocument, ...]
+    missing: tuple[MissingControlPlaneFileDocument, ...]
 
     @classmethod
-    def of(cls, companions: CompanionsFacts) -> Self:
+    def of(cls, control_plane_files: ControlPlaneFilesFacts) -> Self:
         return cls(
-            plain_digest=companions.plain_digest,
-            plain_size_bytes=companions.plain_size_bytes,
-            stored_digest=companions.stored_digest,
-            stored_size_bytes=companions.stored_size_bytes,
-            stages=tuple(map(EncodingStageDocument.of, companions.stages)),
-            files=tuple(map(CompanionEntryDocument.of, companions.files)),
-            missing=tuple(map(MissingCompanionDocument.of, companions.missing)),
+            plain_digest=control_plane_files.plain_digest,
+            plain_size_bytes=control_plane_files.plain_size_bytes,
+            stored_digest=control_plane_files.stored_digest,
+            stored_size_bytes=control_plane_files.stored_size_bytes,
+            stages=tuple(map(EncodingStageDocument.of, control_plane_files.stages)),
+            files=tuple(map(ControlPlaneFileEntryDocument.of, control_plane_files.files)),
+            missing=tuple(map(MissingControlPlaneFileDocument.of, control_plane_files.missing)),
         )
 
 
@@ -533,7 +535,7 @@ class ManifestDocument(JsonDocument):
     commit: str
     fencing: int | None
     labels: Mapping[str, str]
-    companions: CompanionsDocument | None
+    control_plane_files: ControlPlaneFilesDocument | None = Field(serialization_alias="companions")
     key_files: tuple[KeyFileCheckDocument, ...]
     expects: ExpectedEnvironmentDocument | None
     watched: ExternalFileLocationDocument | None
@@ -563,7 +565,9 @@ class ManifestDocument(JsonDocument):
             commit=manifest.commit,
             fencing=manifest.fencing,
             labels=manifest.labels,
-            companions=CompanionsDocument.of(manifest.companions) if manifest.companions is not None else None,
+            control_plane_files=ControlPlaneFilesDocument.of(manifest.control_plane_files)
+            if manifest.control_plane_files is not None
+            else None,
             key_files=tuple(map(KeyFileCheckDocument.of, manifest.key_files)),
             expects=ExpectedEnvironmentDocument.of(manifest.expects) if manifest.expects is not None else None,
             watched=ExternalFileLocationDocument.of(manifest.watched) if manifest.watched is not None else None,

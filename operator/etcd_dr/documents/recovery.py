@@ -14,7 +14,7 @@ from pydantic import Field
 from etcd_dr import renamed
 from etcd_dr.documents.base import EtcdId, ExactTimestamp, JsonDocument, Seconds
 from etcd_dr.documents.kit import CheckDocument, CheckResult
-from etcd_dr.documents.rebuild import RebuildStatusDocument
+from etcd_dr.documents.reprovision import ReprovisionStatusDocument
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.owners import OwnerState, OwningController
 from etcd_dr.domain.recovery.assessment import (
@@ -128,7 +128,7 @@ class DataHistoryDocument(JsonDocument):
 
 
 class CandidateDocument(JsonDocument):
-    way: RecoveryMethod
+    method: RecoveryMethod = Field(serialization_alias="way")
     target: str
     summary: str
     reasons: tuple[str, ...]
@@ -137,7 +137,7 @@ class CandidateDocument(JsonDocument):
     loss: Loss
     expected_seconds: float | None
     effects: tuple[NodeEffect, ...]
-    moment: LogRestorePoint | None = Field(exclude_if=lambda value: value is None)
+    restore_point: LogRestorePoint | None = Field(exclude_if=lambda value: value is None, serialization_alias="moment")
     given_up: DiscardedWrites | None = Field(exclude_if=lambda value: value is None)
     needs_hands: tuple[str, ...]
     needs: list[str]
@@ -147,7 +147,7 @@ class CandidateDocument(JsonDocument):
     @classmethod
     def of(cls, candidate: Candidate) -> Self:
         return cls(
-            way=candidate.way,
+            method=candidate.method,
             target=candidate.target,
             summary=candidate.summary,
             reasons=candidate.reasons,
@@ -156,7 +156,7 @@ class CandidateDocument(JsonDocument):
             loss=candidate.loss,
             expected_seconds=candidate.expected_seconds,
             effects=candidate.effects,
-            moment=candidate.moment,
+            restore_point=candidate.restore_point,
             given_up=candidate.given_up,
             needs_hands=candidate.manual_steps,
             needs=[_with_former_names(flags) for flags in candidate.needs],
@@ -236,7 +236,7 @@ class RecoveryOutcomeDocument(JsonDocument):
 
     recovery_id: str
     cluster: str
-    way: RecoveryMethod
+    method: RecoveryMethod = Field(serialization_alias="way")
     state: RecoveryState
     plan_digest: str
     warnings: tuple[str, ...]
@@ -297,7 +297,7 @@ class StepStatusDocument(JsonDocument):
 class RecoveryStatusDocument(JsonDocument):
     recovery_id: str
     cluster: str
-    way: str
+    method: str = Field(serialization_alias="way")
     state: RecoveryState
     plan_digest: str
     made_by: str
@@ -315,7 +315,7 @@ class RecoveryStatusDocument(JsonDocument):
         return cls(
             recovery_id=status.recovery_id,
             cluster=status.cluster,
-            way=status.method,
+            method=status.method,
             state=status.state,
             plan_digest=status.plan_digest,
             made_by=status.created_by,
@@ -358,5 +358,5 @@ class RestoreDryRunDocument(JsonDocument):
     cluster: str
     result: CheckResult
     checks: list[CheckDocument]
-    rebuild: RebuildStatusDocument
+    reprovision: ReprovisionStatusDocument = Field(serialization_alias="rebuild")
     workloads: WorkloadImpact | None

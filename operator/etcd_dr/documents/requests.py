@@ -47,7 +47,7 @@ class SnapshotResourceResult(JsonDocument):
     proven: str | None = None
     caution: str | None = None
     size: str | None = None
-    proofs: list[SnapshotResourceVerification] | None = None
+    verifications: list[SnapshotResourceVerification] | None = Field(default=None, serialization_alias="proofs")
 
     @classmethod
     def of(cls, snapshot: SnapshotRequestResult) -> Self:
@@ -62,7 +62,7 @@ class SnapshotResourceResult(JsonDocument):
             proven=snapshot.proven,
             caution=snapshot.caution,
             size=_format_quantity(snapshot.size_bytes),
-            proofs=[SnapshotResourceVerification.of(verification) for verification in snapshot.proofs],
+            verifications=[SnapshotResourceVerification.of(verification) for verification in snapshot.verifications],
         )
 
 

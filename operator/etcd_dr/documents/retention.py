@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Self
 
+from pydantic import Field
+
 from etcd_dr.documents.base import JsonDocument, Timestamp, only_with_copies
 from etcd_dr.documents.changes import TimeRangeDocument
 from etcd_dr.documents.common import FailureDocument
@@ -117,7 +119,7 @@ class SnapshotDeleteDocument(JsonDocument):
     snapshot: SnapshotDocument
     freed_bytes: int
     dry_run: bool
-    moments_lost: tuple[TimeRangeDocument, ...]
+    restore_points_lost: tuple[TimeRangeDocument, ...] = Field(serialization_alias="moments_lost")
     other_stores: tuple[StoreResultDocument, ...] = only_with_copies()
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Self
 
+from pydantic import Field
+
 from etcd_dr.documents.base import JsonDocument, Seconds, Timestamp, only_with_copies
 from etcd_dr.documents.copy_commands import StoreCopyDocument
 from etcd_dr.documents.records import VerificationDocument
@@ -30,7 +32,7 @@ class SavePhaseDocument(JsonDocument):
 class SnapshotSaveDocument(JsonDocument):
     snapshot: SnapshotDocument
     url: str
-    proofs: tuple[VerificationDocument, ...]
+    verifications: tuple[VerificationDocument, ...] = Field(serialization_alias="proofs")
     warnings: tuple[str, ...]
     failed_attempts: tuple[FailedAttemptDocument, ...]
     phases: tuple[SavePhaseDocument, ...]
@@ -60,7 +62,7 @@ class DisasterCopyDocument(JsonDocument):
     snapshot: SnapshotDocument
     url: str
     is_new: bool
-    proofs: tuple[VerificationDocument, ...]
+    verifications: tuple[VerificationDocument, ...] = Field(serialization_alias="proofs")
     warnings: tuple[str, ...]
     copies: tuple[DatabaseCopyDocument, ...]
     stores: tuple[StoreCopyDocument, ...] = only_with_copies()
@@ -77,10 +79,10 @@ class SnapshotFetchDocument(JsonDocument):
     file: str | None
     size_bytes: int | None
     digest: Digest | None
-    companions: tuple[str, ...]
+    control_plane_files: tuple[str, ...] = Field(serialization_alias="companions")
     restore_command: str | None
     member_commands: Mapping[str, str]
-    moment: FetchedRestorePointDocument | None
+    restore_point: FetchedRestorePointDocument | None = Field(serialization_alias="moment")
     raised_by: int
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pydantic import Field
+
 from etcd_dr.documents.base import JsonDocument, Timestamp
 from etcd_dr.documents.records import ManifestDocument, PinDocument, UsageTableDocument, VerificationDocument
 from etcd_dr.documents.snapshot_list import ListedSnapshotDocument
@@ -17,8 +19,8 @@ class ShownRestorePointDocument(JsonDocument):
 class SnapshotShowDocument(ListedSnapshotDocument):
     data_url: str
     manifest: ManifestDocument
-    proofs: tuple[VerificationDocument, ...]
+    verifications: tuple[VerificationDocument, ...] = Field(serialization_alias="proofs")
     pin: PinDocument | None
     needed_keys: tuple[NeededKeyDocument, ...]
-    moment: ShownRestorePointDocument | None
+    restore_point: ShownRestorePointDocument | None = Field(serialization_alias="moment")
     usage: UsageTableDocument | None

@@ -5,6 +5,8 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Self
 
+from pydantic import Field
+
 from etcd_dr.documents.base import Duration, JsonDocument, Timestamp, only_with_copies
 from etcd_dr.documents.changes import CoveredRangeDocument, TimeRangeDocument
 from etcd_dr.documents.common import FailureDocument
@@ -182,11 +184,11 @@ class LatestUsageDocument(JsonDocument):
 
 class ClusterDrillDocument(JsonDocument):
     snapshot_id: str
-    proof: VerificationDocument
+    verification: VerificationDocument = Field(serialization_alias="proof")
 
     @classmethod
     def of(cls, snapshot: Snapshot, verification: Verification) -> Self:
-        return cls(snapshot_id=str(snapshot.id), proof=VerificationDocument.of(verification))
+        return cls(snapshot_id=str(snapshot.id), verification=VerificationDocument.of(verification))
 
 
 class ReplicaStatusDocument(JsonDocument):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Self
 
+from pydantic import Field
+
 from etcd_dr.documents.base import EtcdId, ExactTimestamp, JsonDocument, Seconds
 from etcd_dr.documents.common import FindingDocument
 from etcd_dr.domain.findings import Severity
@@ -78,7 +80,7 @@ class UpgradeCheckDocument(JsonDocument):
     members: list[UpgradeMemberDocument]
     findings: list[FindingDocument]
     not_looked_at: list[UncheckedItemDocument]
-    way_back: UpgradeCheckSnapshotDocument | None
+    rollback_snapshot: UpgradeCheckSnapshotDocument | None = Field(serialization_alias="way_back")
     duration_seconds: Seconds
 
     @classmethod
@@ -94,7 +96,7 @@ class UpgradeCheckDocument(JsonDocument):
             members=[UpgradeMemberDocument.of(member) for member in survey.members],
             findings=[FindingDocument.of(finding) for finding in report.findings],
             not_looked_at=[UncheckedItemDocument.of(item) for item in report.unchecked],
-            way_back=None
+            rollback_snapshot=None
             if survey.rollback_snapshot is None
             else UpgradeCheckSnapshotDocument.of(survey.rollback_snapshot),
             duration_seconds=report.seconds,
@@ -176,7 +178,7 @@ class UpgradeStatusDocument(JsonDocument):
     returned_members: dict[str, list[str]]
     back_to: str | None
     kept_snapshot: UpgradeStatusSnapshotDocument | None
-    ways: list[RollbackPathDocument]
+    rollback_paths: list[RollbackPathDocument] = Field(serialization_alias="ways")
 
     @classmethod
     def of(cls, report: UpgradeStatusReport) -> Self:
@@ -193,5 +195,5 @@ class UpgradeStatusDocument(JsonDocument):
             kept_snapshot=None
             if report.rollback_snapshot is None
             else UpgradeStatusSnapshotDocument.of(report.rollback_snapshot),
-            ways=[RollbackPathDocument.of(path) for path in report.rollback_paths],
+            rollback_paths=[RollbackPathDocument.of(path) for path in report.rollback_paths],
         )

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from typing import Self
 
+from pydantic import Field
+
 from etcd_dr.documents.base import JsonDocument, Seconds, only_with_copies
 from etcd_dr.documents.common import FailureDocument
 from etcd_dr.documents.copy_commands import (
     CopyProblemDocument,
 )
-from etcd_dr.documents.rebuild import RebuildStatusDocument
 from etcd_dr.documents.records import EnvironmentDifferenceDocument, KeyFileCheckDocument, VerificationDocument
+from etcd_dr.documents.reprovision import ReprovisionStatusDocument
 from etcd_dr.documents.snapshots import SnapshotDocument, UnreadableEntryDocument
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import DrillCheck, Verification, VerificationLevel, VerificationResult
@@ -32,10 +34,10 @@ class ChangeLogVerificationDocument(JsonDocument):
 class VerifiedSnapshotDocument(JsonDocument):
     snapshot: SnapshotDocument
     is_damaged: bool
-    proofs: tuple[VerificationDocument, ...]
+    verifications: tuple[VerificationDocument, ...] = Field(serialization_alias="proofs")
     not_made: tuple[SkippedVerificationDocument, ...]
     not_recorded: str | None
-    companions: VerificationResult | None
+    control_plane_files: VerificationResult | None = Field(serialization_alias="companions")
     duration_seconds: Seconds
     key_files: tuple[KeyFileCheckDocument, ...]
     changes: ChangeLogVerificationDocument | None
@@ -74,21 +76,21 @@ class DrillRunDocument(JsonDocument):
     is_restorable: bool
     meets_objective: bool | None
     checks: tuple[DrillCheckDocument, ...]
-    proof: VerificationDocument
+    verification: VerificationDocument = Field(serialization_alias="proof")
     not_recorded: str | None
     duration_seconds: Seconds
     key_files: tuple[KeyFileCheckDocument, ...]
     differences: tuple[EnvironmentDifferenceDocument, ...]
-    rebuild: RebuildStatusDocument
+    reprovision: ReprovisionStatusDocument = Field(serialization_alias="rebuild")
 
 
 class ListedDrillDocument(JsonDocument):
     snapshot: SnapshotDocument
-    proof: VerificationDocument
+    verification: VerificationDocument = Field(serialization_alias="proof")
 
     @classmethod
     def of(cls, snapshot: Snapshot, verification: Verification) -> Self:
-        return cls(snapshot=SnapshotDocument.of(snapshot), proof=VerificationDocument.of(verification))
+        return cls(snapshot=SnapshotDocument.of(snapshot), verification=VerificationDocument.of(verification))
 
 
 class DrillListDocument(JsonDocument):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import Literal
 
-from pydantic import AwareDatetime
+from pydantic import AwareDatetime, Field
 
 from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.records import StoredRecord
@@ -52,7 +52,7 @@ class MaintenanceRecord(StoredRecord):
     """
 
     version: Literal[1] = 1
-    under_way: Defragmentation | None = None
+    in_progress: Defragmentation | None = Field(default=None, alias="under_way")
     """The running defragmentation. Snapshots, recoveries and other defragmentations wait for it for up to `seconds`."""
     defragmented: tuple[Defragmentation, ...] = ()
     """The last defragmentation of each member."""
@@ -63,7 +63,7 @@ class MaintenanceRecord(StoredRecord):
         A defragmentation that has exceeded its time limit is not considered to be running, because the process that
         started it may have crashed.
         """
-        current = self.under_way
+        current = self.in_progress
         if current is None or is_in_future(current.begun_at, now=now):
             return None
         elapsed_seconds = (now - current.begun_at).total_seconds()

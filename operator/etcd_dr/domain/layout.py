@@ -19,7 +19,7 @@ PIN_NAME = "pin.json"
 PIN_SUCCESSOR_PREFIX = "pin-"
 AWAITED_PREFIX = "awaited-"
 ATTESTATION_NAME = "vouched.json"
-COMPANIONS_NAME = "companions"
+CONTROL_PLANE_FILES_NAME = "companions"
 MACHINE_CONFIG_PATH = "/system/state/config.yaml"
 """The path of a Talos machine configuration on its node, and in the control-plane files."""
 VERIFICATIONS_FOLDER = "proofs/"
@@ -128,8 +128,8 @@ class ClusterLayout:
     def attestation(self, snapshot_id: SnapshotId) -> str:
         return self.folder(snapshot_id) + ATTESTATION_NAME
 
-    def companions(self, snapshot_id: SnapshotId) -> str:
-        return self.folder(snapshot_id) + COMPANIONS_NAME
+    def control_plane_files(self, snapshot_id: SnapshotId) -> str:
+        return self.folder(snapshot_id) + CONTROL_PLANE_FILES_NAME
 
     @property
     def claims(self) -> str:

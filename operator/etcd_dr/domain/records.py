@@ -24,10 +24,12 @@ _FOREIGN_RECORD_HINT = (
 
 
 class StoredRecord(BaseModel):
-    """An immutable JSON record in a store. Its field names are part of the stored format and must not change."""
+    """An immutable JSON record in a store. Its keys are part of the stored format, so a renamed field needs an alias."""
 
     # A command uses few record types, so each schema is built on first use. pydantic does that under a lock.
-    model_config = ConfigDict(frozen=True, extra="ignore", defer_build=True)
+    model_config = ConfigDict(
+        frozen=True, extra="ignore", defer_build=True, validate_by_name=True, serialize_by_alias=True
+    )
 
     def replace(self, **changes: Any) -> Self:
         if unknown := changes.keys() - type(self).model_fields.keys():

@@ -116,16 +116,16 @@ class ClusterOverview:
 
     @property
     def reasons(self) -> tuple[Finding, ...]:
-        """The reasons for the readiness verdict, followed by the reasons why a rebuild on blank machines may fail.
+        """The reasons for the readiness verdict, followed by the reasons why reprovisioning may fail.
 
-        A rebuild often cannot be verified for a reason that the user cannot remove, such as keys that are kept
-        elsewhere. Such a reason is a note. It is a warning only if the rebuild is known to fail.
+        Reprovisioning often cannot be verified for a reason that the user cannot remove, such as keys that are kept
+        elsewhere. Such a reason is a note. It is a warning only if it is known to fail.
         """
-        rebuild = (
+        reprovision = (
             replace(reason, severity=Severity.WARNING if reason.severity is Severity.CRITICAL else Severity.INFO)
-            for reason in self.readiness.rebuild.reasons
+            for reason in self.readiness.reprovision.reasons
         )
-        return (*self.readiness.reasons, *(rebuild if self.readiness.rebuild.has_usable_snapshot else ()))
+        return (*self.readiness.reasons, *(reprovision if self.readiness.reprovision.has_usable_snapshot else ()))
 
     @property
     def etcd(self) -> EtcdState:

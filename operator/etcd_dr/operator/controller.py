@@ -262,6 +262,6 @@ def initial_cluster_state(target: Target, *, now: datetime, reading_interval: ti
         schedule_jitter=section.jitter if section is not None else timedelta(0),
         objectives=objectives_of(target),
         policy=removal_policy(target),
-        tripwire=mass_deletion_thresholds(target),
+        mass_deletion_thresholds=mass_deletion_thresholds(target),
         terms=readiness_settings(target, now=now, reading_interval=reading_interval),
     )

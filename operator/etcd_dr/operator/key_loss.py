@@ -54,7 +54,9 @@ class KeyLossFinder:
             return
         # A snapshot counts as taken after a drop if it lacks half of the lost keys.
         lost_count = 2 * (keys_before - self._key_count)
-        if state.tripwire is None or not state.tripwire.is_mass_deletion(counted, counted - lost_count):
+        if state.mass_deletion_thresholds is None or not state.mass_deletion_thresholds.is_mass_deletion(
+            counted, counted - lost_count
+        ):
             return
 
         earlier_objects = state.objects.counts if state.objects is not None else None

@@ -521,7 +521,7 @@ def _raise_if_locked(session: RecoverySession) -> None:
 
 
 def _require_decryption_key(method: Candidate, overview: RecoveryOverview) -> None:
-    if method.way is RecoveryMethod.RESTORE and overview.key_error is not None:
+    if method.method is RecoveryMethod.RESTORE and overview.key_error is not None:
         raise IdentityMissing(
             f"the operator has no private key that can decrypt snapshot {method.target}: {overview.key_error}",
             next_step=hint(

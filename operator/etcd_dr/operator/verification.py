@@ -74,7 +74,9 @@ class StoreVerifier:
                 return None  # the snapshot was deleted after it was selected, which is not damage
             outcome = verify_snapshot(snapshot, up_to=level, dependencies=ports)
         scope.count("verification", store=store.name, result=_result_label(outcome))
-        if scope.has_copies and (outcome.has_damaged_companions or (outcome.is_damaged and outcome.store_error)):
+        if scope.has_copies and (
+            outcome.has_damaged_control_plane_files or (outcome.is_damaged and outcome.store_error)
+        ):
             self._damaged_snapshots.add(snapshot.summary.id)  # the catalog will not show this damage
             self._publish_damage()
         raise_if_not_recorded(outcome)

@@ -20,7 +20,7 @@ from etcd_dr.domain.health.report import HealthReport, MemberHealth, MemberRole
 from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.readiness.verdict import Readiness, ReadinessVerdict
 from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
-from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
+from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 from etcd_dr.operator.status import ClusterState
 
@@ -201,7 +201,7 @@ def cluster_status(state: ClusterState, *, now: datetime) -> ClusterStatus:
     report = state.report
     readiness = state.readiness(now)
     recovery = state.recovery.value
-    problems = group_by_cause(report.findings if report else (), [*readiness.reasons, *_rebuild_reasons(readiness)])
+    problems = group_by_cause(report.findings if report else (), [*readiness.reasons, *_reprovision_reasons(readiness)])
     checked_at = None
     overdue_at = None
     is_overdue = False
@@ -221,15 +221,15 @@ def cluster_status(state: ClusterState, *, now: datetime) -> ClusterStatus:
     )
 
 
-def _rebuild_reasons(readiness: Readiness) -> Iterable[Finding]:
+def _reprovision_reasons(readiness: Readiness) -> Iterable[Finding]:
     """Return the reasons why the backup may not survive the loss of all machines.
 
     Their severity is lowered, because they do not affect a restore to the existing machines.
     """
     return (
         replace(reason, severity=Severity.WARNING if reason.severity is Severity.CRITICAL else Severity.INFO)
-        for reason in readiness.rebuild.reasons
-        if reason.code != RebuildCode.NO_SNAPSHOT  # This reason restates the readiness verdict.
+        for reason in readiness.reprovision.reasons
+        if reason.code != ReprovisionCode.NO_SNAPSHOT  # This reason restates the readiness verdict.
     )
 
 

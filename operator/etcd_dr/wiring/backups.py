@@ -17,14 +17,14 @@ from etcd_dr.config.target import Target
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.errors import ConfigError
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.files import CompanionSource
+from etcd_dr.ports.files import ControlPlaneFileSource
 from etcd_dr.wiring.nodes import open_control_plane
 from etcd_dr.wiring.platforms import load_wiring
 
 if TYPE_CHECKING:
-    from etcd_dr.adapters.companions import FileSearch
+    from etcd_dr.adapters.control_plane_files import FileSearch
     from etcd_dr.domain.snapshots.best_copy import BestCopy
-    from etcd_dr.domain.snapshots.companions import CompanionFile
+    from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
     from etcd_dr.workflows.nodes.compare import EnvironmentComparison
 
 
@@ -47,18 +47,18 @@ class BackupWiring:
         """Return a target whose snapshots include no control-plane files."""
         return replace(target, control_plane_files=ControlPlaneFilesSection(kubeadm=False))
 
-    def disk_file_sources(self, target: Target, context: Context) -> list[CompanionSource]:
+    def disk_file_sources(self, target: Target, context: Context) -> list[ControlPlaneFileSource]:
         """Return the sources of the files on this machine and on the nodes."""
         sources = local_file_sources(target)
         if target.control_plane_files.node_files:
             sources.append(node_file_source(target, context))
         return sources
 
-    def api_file_sources(self, target: Target, context: Context) -> list[CompanionSource]:
+    def api_file_sources(self, target: Target, context: Context) -> list[ControlPlaneFileSource]:
         """Return the sources of the files that the platform's API provides."""
         return []
 
-    def read_api_files(self, target: Target, context: Context) -> Sequence[CompanionFile]:
+    def read_api_files(self, target: Target, context: Context) -> Sequence[ControlPlaneFile]:
         """Return the current files from the platform's API, omitting any that cannot be read."""
         return ()
 
@@ -79,18 +79,18 @@ def backup_wiring(target: Target) -> BackupWiring:
     return load_wiring(target.access_platform, "backups", BackupWiring)
 
 
-def local_file_sources(target: Target) -> list[CompanionSource]:
-    from etcd_dr.adapters.companions import LocalCompanionSource
+def local_file_sources(target: Target) -> list[ControlPlaneFileSource]:
+    from etcd_dr.adapters.control_plane_files import LocalControlPlaneFileSource
 
     patterns = target.control_plane_files.files
-    return [LocalCompanionSource(patterns)] if patterns else []
+    return [LocalControlPlaneFileSource(patterns)] if patterns else []
 
 
 def node_file_source(
     target: Target, context: Context, *, optional: Sequence[str] = (), search: FileSearch | None = None
-) -> CompanionSource:
+) -> ControlPlaneFileSource:
     """Return the source of the configured node files, and of the files that a platform adds."""
-    from etcd_dr.adapters.companions import NodeCompanionSource
+    from etcd_dr.adapters.control_plane_files import NodeControlPlaneFileSource
 
     if target.control_plane is None:
         raise ConfigError(
@@ -99,6 +99,6 @@ def node_file_source(
             next_step="Describe the nodes in the control_plane section, or remove control_plane_files.node_files.",
         )
     paths = target.control_plane_files.node_files
-    return NodeCompanionSource(
+    return NodeControlPlaneFileSource(
         partial(open_control_plane, target, context), paths=paths, optional=optional, search=search
     )

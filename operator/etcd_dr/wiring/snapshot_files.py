@@ -11,7 +11,7 @@ from etcd_dr.wiring.backups import BackupWiring, backup_wiring
 from etcd_dr.wiring.platforms import load_wiring
 
 if TYPE_CHECKING:
-    from etcd_dr.workflows.companions import CompanionRequest
+    from etcd_dr.workflows.control_plane_files import ControlPlaneFileRequest
 
 
 def with_default_files(target: Target, context: Context) -> Target:
@@ -21,13 +21,13 @@ def with_default_files(target: Target, context: Context) -> Target:
     return target
 
 
-def make_files_request(target: Target, context: Context) -> CompanionRequest | None:
+def make_files_request(target: Target, context: Context) -> ControlPlaneFileRequest | None:
     """Return the files to collect with each snapshot, or None if there are none."""
-    from etcd_dr.workflows.companions import CompanionRequest
+    from etcd_dr.workflows.control_plane_files import ControlPlaneFileRequest
 
     section = target.control_plane_files
     sources = []
     if section.is_enabled:  # The section applies even if no platform is configured, as in the operator's pod.
         sources += load_wiring(NODE_FILES_PLATFORM, "backups", BackupWiring).disk_file_sources(target, context)
     sources += backup_wiring(target).api_file_sources(target, context)
-    return CompanionRequest(sources, section) if sources else None
+    return ControlPlaneFileRequest(sources, section) if sources else None

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from etcd_dr.ports.encryption_at_rest import ConfiguredKeys
     from etcd_dr.ports.keys import KeyClient
     from etcd_dr.ports.programs import EtcdPrograms, MemberHost, Restorer
-    from etcd_dr.workflows.companions import CompanionRequest
+    from etcd_dr.workflows.control_plane_files import ControlPlaneFileRequest
     from etcd_dr.workflows.external_backups.scan import BackupScanRequest
     from etcd_dr.workflows.snapshots.attempt import MemberGuard
     from etcd_dr.workflows.snapshots.key_files import KeyFiles
@@ -166,7 +166,7 @@ class ConfiguredToolset:
         return make_member_host(self.programs, self.context)
 
     @cached_property
-    def companions(self) -> CompanionRequest | None:
+    def control_plane_files(self) -> ControlPlaneFileRequest | None:
         return make_files_request(self._target, self.context)
 
     @cached_property
@@ -233,9 +233,9 @@ def _key_files(target: Target) -> KeyFiles:
     path = target.control_plane_files.encryption_config
     if path is None:
         return KeyFiles(read, None)
-    from etcd_dr.adapters.companions import LocalCompanionSource
+    from etcd_dr.adapters.control_plane_files import LocalControlPlaneFileSource
 
-    return KeyFiles(read, LocalCompanionSource([str(path.absolute())]))
+    return KeyFiles(read, LocalControlPlaneFileSource([str(path.absolute())]))
 
 
 def snapshot_limits(target: Target) -> SnapshotLimits:

@@ -82,7 +82,7 @@ def approve_serving_certificates(site: ProductionSite) -> None:
 
 
 def assert_still_hardened(site: ProductionSite, output: str) -> None:
-    """Assert that the patches have survived, and that the command in a rebuild's output makes `kubectl logs` work."""
+    """Assert that the patches have survived, and that the command in the recovery's output makes `kubectl logs` work."""
     for machine in site.machines:
         assert site.get_json("node", machine.name)["status"]["capacity"]["pods"] == "77"
         assert "example.com/audited" in (machine.disk / "etc/kubernetes/manifests/kube-apiserver.yaml").read_text()

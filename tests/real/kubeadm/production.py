@@ -257,7 +257,7 @@ class ProductionSite(KubeadmSite):
         addons.fetch_page_from_new_pods(self.cluster, {self._workers[0]: names[0]} | {name: name for name in names})
 
     def wait_for_scheduled_snapshot(self, user: User, *, min_revision: int = 0) -> None:
-        """Wait for a new verified snapshot of the operator, and assert that it is sufficient for a rebuild."""
+        """Wait for a new verified snapshot of the operator, and assert that it is sufficient for reprovisioning."""
 
         def run_json(command: str) -> dict[str, Any]:
             return json.loads(user.run(f"{CREDENTIALS}\netcd-dr {command} {STORE_FLAG} -o json").stdout)
@@ -268,5 +268,5 @@ class ProductionSite(KubeadmSite):
 
         known = verified()
         wait_for("a new snapshot of the operator", lambda: verified() - known, seconds=420, every=5)
-        rebuild = run_json("readiness")["rebuild"]
-        assert rebuild["answer"] == "yes", rebuild
+        reprovision = run_json("readiness")["rebuild"]
+        assert reprovision["answer"] == "yes", reprovision

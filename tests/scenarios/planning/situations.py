@@ -37,7 +37,7 @@ def with_newest_manifest(situation: RecoverySituation, **changes: object) -> Rec
 
 
 def best_candidate(situation: RecoverySituation, method: RecoveryMethod) -> Candidate:
-    return next(candidate for candidate in propose_candidates(situation) if candidate.way is method)
+    return next(candidate for candidate in propose_candidates(situation) if candidate.method is method)
 
 
 def plan_method(situation: RecoverySituation, method: RecoveryMethod) -> Plan:

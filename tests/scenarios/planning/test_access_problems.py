@@ -45,7 +45,7 @@ def test_rejected_login_without_a_leader_is_not_an_access_problem(planning: Plan
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.DOWN)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp1,cp2,cp3"
     assert any("waiting for quorum" in line for line in result.member("cp1").evidence)
 
@@ -86,7 +86,7 @@ def test_repairs_a_running_member_that_has_a_wrong_certificate(planning: Plannin
     assert result.causes == {"cp3": Cause.MANIFEST_WRONG}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPAIR
+    assert result.recommended.method is RecoveryMethod.REPAIR
     assert result.recommended.target == Cause.MANIFEST_WRONG
 
     assert tls_problem in result.member("cp3").evidence[-1]
@@ -149,7 +149,7 @@ def test_wrong_certificate_of_one_member_does_not_block_starting_the_others(plan
     assert result.causes == {"cp1": Cause.MANIFEST_WRONG}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp2,cp3"
 
 

@@ -169,7 +169,7 @@ def test_point_in_time_restore_loses_only_the_writes_after_the_restore_point(pla
 
     restore = best_candidate(situation, RecoveryMethod.RESTORE)
 
-    assert restore.moment.revision == 970
+    assert restore.restore_point.revision == 970
     assert "70 later changes" in restore.summary
     assert restore.loss.revisions == 30
     assert restore.loss.seconds == 600
@@ -179,7 +179,7 @@ def test_change_log_without_changes_is_not_replayed(planning: PlanningHarness) -
     planning.save_snapshot()
     situation = with_change_log(observe_situation(planning, POINT_IN_TIME), changes=0)
 
-    assert best_candidate(situation, RecoveryMethod.RESTORE).moment is None
+    assert best_candidate(situation, RecoveryMethod.RESTORE).restore_point is None
 
 
 def test_loss_in_an_emptied_cluster_starts_at_the_end_of_the_change_log(planning: PlanningHarness) -> None:
@@ -225,7 +225,7 @@ def test_prefers_the_survivor_unless_the_snapshot_is_newer(
 
     recommended = planning.assess().recommended
 
-    assert recommended.way is method
+    assert recommended.method is method
     assert comparison in " ".join(recommended.reasons)
 
 

@@ -31,7 +31,7 @@ def test_rebuilds_from_a_survivor_that_lags_behind_the_change_log(planning: Plan
         "cp3": MemberVerdict.WIPED,
     }
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp1"
 
 
@@ -92,7 +92,7 @@ def test_changes_recorded_during_the_assessment_are_not_a_data_conflict(planning
     assert result.quorum is QuorumStatus.HELD
     assert not result.abnormal_members
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.NOTHING
+    assert result.recommended.method is RecoveryMethod.NOTHING
     assert not result.recommended.target
 
 
@@ -127,5 +127,5 @@ def test_revision_bump_identifies_the_newer_history(planning: PlanningHarness) -
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.WIPED)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESTORE
+    assert result.recommended.method is RecoveryMethod.RESTORE
     assert result.recommended.target == newer_id

@@ -129,7 +129,7 @@ def test_replaces_a_foreign_member_that_has_no_writes(planning: PlanningHarness)
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp1": MemberVerdict.FOREIGN}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp1"
     assert result.plan.chosen.loss.revisions == 0
 
@@ -144,7 +144,7 @@ def test_data_from_before_an_earlier_recovery_is_not_a_competing_history(plannin
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp2": MemberVerdict.FOREIGN, "cp3": MemberVerdict.FOREIGN}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp2"
     assert not list_histories(result.assessment)
 
@@ -214,7 +214,7 @@ def test_replaces_a_follower_that_is_missing_revisions(planning: PlanningHarness
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.DAMAGED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp3"
     assert result.plan.chosen.loss.revisions == 0
 
@@ -242,7 +242,7 @@ def test_writes_between_two_status_requests_are_not_a_separate_history(planning:
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.DAMAGED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp3"
     assert result.plan.chosen.loss.revisions == 0
 

@@ -45,7 +45,7 @@ def test_member_that_is_declared_intact_is_started_manually_and_awaited(planning
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.SAID_INTACT}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert not result.recommended.target
 
     [manual_step] = result.steps(ManualStep)
@@ -108,7 +108,7 @@ def test_does_not_suggest_removing_a_member_without_quorum(planning: PlanningHar
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == {"cp1": MemberVerdict.SAID_LOST, "cp2": MemberVerdict.SAID_LOST}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp3"
     assert not any("member remove" in str(candidate) for candidate in result.candidates)
 
@@ -127,7 +127,7 @@ def test_planning_error_has_a_command_for_each_possible_method(planning: Plannin
 
     error = planning.assess().expect_planning_error()
 
-    assert [method["way"] for method in error.ways if method["command"]] == ["start", "rebuild", "restore"]
+    assert [method["way"] for method in error.methods if method["command"]] == ["start", "rebuild", "restore"]
     assert hint_commands(error.next_step) == ["etcd-dr recover assess --cluster prod", *suggested_commands(error)]
 
 
@@ -136,7 +136,7 @@ def test_command_does_not_repeat_a_required_option_that_also_selects_the_method(
     option = "--snapshot 20260820T030000Z-9f2c"
 
     candidate = Candidate(
-        way=RecoveryMethod.RESTORE, summary="", loss=NO_LOSS, named=option, needs=("--assume-lost cp1", option)
+        method=RecoveryMethod.RESTORE, summary="", loss=NO_LOSS, named=option, needs=("--assume-lost cp1", option)
     )
 
     assert candidate.command == f"etcd-dr recover plan {option} --assume-lost cp1"

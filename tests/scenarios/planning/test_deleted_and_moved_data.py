@@ -39,7 +39,7 @@ def test_fetches_the_last_copy_from_deleted_open_files_first(planning: PlanningH
     assert result.causes == {"cp3": Cause.FILES_GONE}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp3"
 
     assert_contains_in_order(
@@ -71,7 +71,7 @@ def test_fetches_the_deleted_files_of_an_unresponsive_member_before_stopping_it(
     assert result.causes == {"cp3": Cause.FILES_GONE}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp3"
 
     assert "cp3:\n  for f in /proc/" in result.assessment.urgent_actions[0]
@@ -114,7 +114,7 @@ def test_replaces_all_members_with_deleted_files_in_turn_and_the_leader_last(pla
     assert result.causes == dict.fromkeys(ALL_MEMBERS, Cause.FILES_GONE)
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp2,cp3,cp1"
 
     assert result.phases[:3] == [phase(Preflight), phase(TakeSnapshot), phase(FenceWriters, "cp2")]
@@ -141,7 +141,7 @@ def test_replaces_a_learner_with_deleted_files_before_the_voters(planning: Plann
     }
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp4,cp2,cp3,cp1"
 
 
@@ -156,7 +156,7 @@ def test_replaces_a_running_member_whose_wal_was_deleted(planning: PlanningHarne
     assert result.causes == {"cp3": Cause.FILES_GONE}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp3"
     assert "WAL" in result.member("cp3").evidence[-1]
 
@@ -195,7 +195,7 @@ def test_moved_data_does_not_block_a_replacement_while_the_cluster_has_quorum(pl
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp3"
     assert MOVED_DATA_PATH in result.member("cp3").evidence[-1]
 
@@ -251,7 +251,7 @@ def test_ignores_data_moved_by_a_recovery_that_predates_the_newest_snapshot(plan
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.WIPED)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESTORE
+    assert result.recommended.method is RecoveryMethod.RESTORE
     assert result.recommended.target == snapshot_id
 
 
@@ -264,7 +264,7 @@ def test_ignores_data_left_by_an_aborted_recovery(planning: PlanningHarness) -> 
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.WIPED)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESTORE
+    assert result.recommended.method is RecoveryMethod.RESTORE
     assert result.recommended.target == snapshot_id
 
 
@@ -277,7 +277,7 @@ def test_starts_members_that_have_a_wal_but_no_database(planning: PlanningHarnes
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.DOWN)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp1,cp2,cp3"
     assert result.plan.chosen.loss.revisions == 0
 
@@ -292,7 +292,7 @@ def test_restores_if_etcd_failed_to_recover_from_the_wal(planning: PlanningHarne
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.DAMAGED)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESTORE
+    assert result.recommended.method is RecoveryMethod.RESTORE
     assert result.recommended.target == snapshot_id
 
 

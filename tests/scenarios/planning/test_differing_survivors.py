@@ -88,7 +88,7 @@ def test_a_snapshot_shows_which_survivor_is_damaged(planning: PlanningHarness) -
 
     assert result.member("cp1").verdict is MemberVerdict.DAMAGED
     assert "/shop/limit (revision 22)" in result.member("cp1").evidence[-1]
-    assert (result.recommended.way, result.recommended.target) == (RecoveryMethod.REBUILD, "cp2")
+    assert (result.recommended.method, result.recommended.target) == (RecoveryMethod.REBUILD, "cp2")
     assert planning.scratch.leftover_files == []
 
 

@@ -31,7 +31,7 @@ def test_member_with_only_the_files_of_a_first_start_is_wiped(planning: Planning
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp3"
     assert "findmnt" in result.member("cp3").evidence[-1]
 
@@ -45,7 +45,7 @@ def test_unused_data_of_another_cluster_is_not_a_competing_history(planning: Pla
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.FOREIGN}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp3"
     assert not list_histories(result.assessment)
 
@@ -73,7 +73,7 @@ def test_members_on_empty_disks_do_not_count_toward_quorum(
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.WIPED)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESTORE
+    assert result.recommended.method is RecoveryMethod.RESTORE
     assert result.recommended.target == snapshot_id
 
 
@@ -89,7 +89,7 @@ def test_stops_an_emptied_member_before_starting_the_others(planning: PlanningHa
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == {"cp1": MemberVerdict.DOWN, "cp2": MemberVerdict.DOWN, "cp3": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp1,cp2"
 
     assert result.phases[:4] == [
@@ -109,7 +109,7 @@ def test_replaces_an_emptied_member_so_that_it_cannot_vote_under_its_old_id(plan
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp3"
 
 
@@ -136,7 +136,7 @@ def test_starts_a_new_cluster_that_is_still_waiting_for_its_members(planning: Pl
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.DOWN)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp1,cp2,cp3"
 
 
@@ -204,7 +204,7 @@ def test_lagging_member_is_not_mistaken_for_an_emptied_member(planning: Planning
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.DOWN)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp1,cp2,cp3"
 
 
@@ -270,7 +270,7 @@ def test_accepts_pvcs_that_were_created_a_few_minutes_apart(planning: PlanningHa
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.DOWN}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp3"
 
 
@@ -287,7 +287,7 @@ def test_accepts_a_newer_pvc_on_a_minority_of_members(planning: PlanningHarness)
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.DOWN}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp3"
 
 
@@ -305,7 +305,7 @@ def test_accepts_newer_pvcs_of_members_that_were_replaced(planning: PlanningHarn
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.DOWN}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp3"
 
 
@@ -436,7 +436,7 @@ def test_concurrent_or_foreign_snapshot_does_not_indicate_a_regression(planning:
     assert result.quorum is QuorumStatus.HELD
     assert not result.abnormal_members
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.NOTHING
+    assert result.recommended.method is RecoveryMethod.NOTHING
     assert not result.recommended.target
 
 

@@ -10,16 +10,20 @@ import pytest
 
 from builders.environment import FakeEnvironment
 from builders.planning import PlanningHarness
-from etcd_dr.adapters.companions import NodeCompanionSource
+from etcd_dr.adapters.control_plane_files import NodeControlPlaneFileSource
 from etcd_dr.adapters.kubernetes.encryption import parse_encryption_config, read_keys
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.recovery.candidate import MissingCompanions
+from etcd_dr.domain.recovery.candidate import MissingControlPlaneFiles
 from etcd_dr.domain.recovery.planner import build_plan
 from etcd_dr.domain.recovery.situation import RecoverySituation
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.workflows.companions import CompanionRequest, choose_replacement_files, read_companions
+from etcd_dr.workflows.control_plane_files import (
+    ControlPlaneFileRequest,
+    choose_replacement_files,
+    read_control_plane_files,
+)
 from etcd_dr.workflows.nodes.compare import RestoreEnvironment, compare_environment
 from etcd_dr.workflows.recovery.plan import PlanAuthor
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
@@ -86,8 +90,10 @@ class KubernetesNodes:
 
     def save_snapshot(self, *, paths: Sequence[str] = ALL_FILES) -> Snapshot:
         """Take a snapshot with these control-plane files from each node."""
-        companions = CompanionRequest([NodeCompanionSource(lambda: self.plane, paths=tuple(paths))])
-        ports = replace(self._env.ports, companions=companions, key_files=KeyFiles(read_keys))
+        control_plane_files = ControlPlaneFileRequest(
+            [NodeControlPlaneFileSource(lambda: self.plane, paths=tuple(paths))]
+        )
+        ports = replace(self._env.ports, control_plane_files=control_plane_files, key_files=KeyFiles(read_keys))
         return take_snapshot(TakeSnapshotRequest(reason="on-demand", taken_by="test"), dependencies=ports).snapshot
 
     def compare(
@@ -109,9 +115,9 @@ class KubernetesNodes:
         self, snapshot: Snapshot, *, restore_files: Sequence[str]
     ) -> Mapping[str, Mapping[str, str]]:
         """Return the control-plane files that `--restore-file` selects, by node and path."""
-        facts = snapshot.manifest.companions
+        facts = snapshot.manifest.control_plane_files
         assert facts is not None
-        files = read_companions(self._env.archive, snapshot.id, facts, decoder=self._env.decoder)
+        files = read_control_plane_files(self._env.archive, snapshot.id, facts, decoder=self._env.decoder)
         return choose_replacement_files(self.plane, files, tuple(restore_files), deadline=1.0)
 
 
@@ -138,7 +144,7 @@ def test_unchanged_nodes_have_no_differences(nodes: KubernetesNodes) -> None:
     assert not differences
 
 
-def test_snapshot_from_an_older_release_is_compared_by_its_companion_files(nodes: KubernetesNodes) -> None:
+def test_snapshot_from_an_older_release_is_compared_by_its_control_plane_files(nodes: KubernetesNodes) -> None:
     snapshot = without_recorded_environment(nodes.save_snapshot())
     nodes.replace_key_pair(*NODES)
 
@@ -169,7 +175,9 @@ def test_reports_new_keys_that_also_differ_between_nodes(nodes: KubernetesNodes)
     assert [difference.code for difference in differences] == ["tokens.refused", "tokens.nodes_differ"]
 
 
-def test_compares_nodes_with_each_other_without_companion_files(nodes: KubernetesNodes, env: FakeEnvironment) -> None:
+def test_compares_nodes_with_each_other_without_control_plane_files(
+    nodes: KubernetesNodes, env: FakeEnvironment
+) -> None:
     nodes.replace_key_pair("cp3")
     snapshot = env.take_snapshot().snapshot
 
@@ -304,7 +312,7 @@ def test_cannot_detect_a_changed_encryption_key_without_decrypting_the_snapshot(
     assert not differences
 
 
-def test_finds_the_encryption_keys_by_the_companion_path_without_a_manifest(nodes: KubernetesNodes) -> None:
+def test_finds_the_encryption_keys_by_the_control_plane_file_path_without_a_manifest(nodes: KubernetesNodes) -> None:
     nodes.delete_files(MANIFEST)
     snapshot = nodes.save_snapshot(paths=[ENCRYPTION_CONFIG])
 
@@ -412,7 +420,7 @@ def test_rebuilt_node_gets_the_key_of_the_other_nodes_before_its_api_server_star
         RecoverySituation(result.assessment, result.observed.catalog),
         result.plan.chosen,
         origin=PlanAuthor("test", "0", planning.context).new_origin(),
-        lost_files=MissingCompanions(replaced=replacements, snapshot_id=str(snapshot.id)),
+        lost_files=MissingControlPlaneFiles(replaced=replacements, snapshot_id=str(snapshot.id)),
     )
 
     assert replacements == {"cp1": {SA_KEY: f"cp2{SA_KEY}", SA_PUB: f"cp2{SA_PUB}"}}

@@ -33,7 +33,7 @@ def test_replaces_a_member_whose_log_shows_unusable_data(planning: PlanningHarne
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.DAMAGED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp3"
 
 
@@ -56,7 +56,7 @@ def test_recommends_a_repair_if_the_log_shows_a_configuration_error(planning: Pl
     assert result.causes == {"cp3": Cause.MANIFEST_WRONG}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPAIR
+    assert result.recommended.method is RecoveryMethod.REPAIR
     assert result.recommended.target == Cause.MANIFEST_WRONG
 
 
@@ -70,7 +70,7 @@ def test_ignores_a_logged_request_from_another_cluster(planning: PlanningHarness
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.DOWN}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp3"
 
 
@@ -83,7 +83,7 @@ def test_ignores_a_logged_alarm_that_is_no_longer_active(planning: PlanningHarne
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.DOWN}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp3"
 
 
@@ -100,7 +100,7 @@ def test_detects_a_full_disk_without_a_log(planning: PlanningHarness) -> None:
     assert result.causes == {"cp1": Cause.DISK_FULL}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPAIR
+    assert result.recommended.method is RecoveryMethod.REPAIR
     assert result.recommended.target == Cause.DISK_FULL
 
 
@@ -118,7 +118,7 @@ def test_quotes_an_unrecognized_startup_error(planning: PlanningHarness) -> None
     assert result.causes == {"cp2": Cause.MANIFEST_WRONG, "cp3": Cause.MANIFEST_WRONG}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPAIR
+    assert result.recommended.method is RecoveryMethod.REPAIR
     assert result.recommended.target == Cause.MANIFEST_WRONG
     assert "something new" in result.member("cp2").evidence[-1]
 
@@ -134,7 +134,7 @@ def test_starts_members_that_crashed_after_a_successful_start(planning: Planning
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == {"cp2": MemberVerdict.DOWN, "cp3": MemberVerdict.DOWN}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp2,cp3"
 
 
@@ -152,7 +152,7 @@ def test_detects_a_wrong_certificate_from_a_recent_error_of_a_peer(
     assert result.causes == {"cp3": Cause.MANIFEST_WRONG}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPAIR
+    assert result.recommended.method is RecoveryMethod.REPAIR
     assert result.recommended.target == Cause.MANIFEST_WRONG
 
 
@@ -166,7 +166,7 @@ def test_ignores_an_old_certificate_error_of_a_peer(planning: PlanningHarness, c
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.DOWN}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp3"
 
 
@@ -181,7 +181,7 @@ def test_diagnoses_a_running_member_from_a_recent_error(planning: PlanningHarnes
     assert result.causes == {"cp3": Cause.CERTIFICATE_EXPIRED}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPAIR
+    assert result.recommended.method is RecoveryMethod.REPAIR
     assert result.recommended.target == Cause.CERTIFICATE_EXPIRED
 
 
@@ -194,7 +194,7 @@ def test_ignores_an_old_error_of_a_running_member(planning: PlanningHarness) -> 
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.DOWN}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp3"
 
 
@@ -210,7 +210,7 @@ def test_diagnoses_a_stopped_member_from_its_last_error_regardless_of_age(planni
     assert result.causes == {"cp3": Cause.CERTIFICATE_EXPIRED}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPAIR
+    assert result.recommended.method is RecoveryMethod.REPAIR
     assert result.recommended.target == Cause.CERTIFICATE_EXPIRED
 
 
@@ -227,7 +227,7 @@ def test_detects_an_expired_certificate_from_a_single_log(planning: PlanningHarn
     assert result.causes == {"cp3": Cause.CERTIFICATE_EXPIRED}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPAIR
+    assert result.recommended.method is RecoveryMethod.REPAIR
     assert result.recommended.target == Cause.CERTIFICATE_EXPIRED
 
 
@@ -243,5 +243,5 @@ def test_recommends_renewing_expired_peer_certificates(planning: PlanningHarness
     assert result.causes == dict.fromkeys(ALL_MEMBERS, Cause.CERTIFICATE_EXPIRED)
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPAIR
+    assert result.recommended.method is RecoveryMethod.REPAIR
     assert result.recommended.target == Cause.CERTIFICATE_EXPIRED

@@ -28,7 +28,7 @@ def test_flag_must_be_removed_before_the_member_starts(planning: PlanningHarness
     assert result.causes == {"cp3": Cause.FORCES_NEW_CLUSTER}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPAIR
+    assert result.recommended.method is RecoveryMethod.REPAIR
     assert result.recommended.target == Cause.FORCES_NEW_CLUSTER
 
     repair = result.candidate(RecoveryMethod.REPAIR)
@@ -47,7 +47,7 @@ def test_flag_is_reported_in_a_healthy_cluster(planning: PlanningHarness) -> Non
     assert result.causes == {"cp3": Cause.FORCES_NEW_CLUSTER}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPAIR
+    assert result.recommended.method is RecoveryMethod.REPAIR
     assert result.recommended.target == Cause.FORCES_NEW_CLUSTER
     assert "cp3" in result.candidate(RecoveryMethod.NOTHING).obstacle
 
@@ -64,7 +64,7 @@ def test_flag_blocks_a_replacement(planning: PlanningHarness) -> None:
     assert result.causes == {"cp3": Cause.FORCES_NEW_CLUSTER}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPAIR
+    assert result.recommended.method is RecoveryMethod.REPAIR
     assert result.recommended.target == Cause.FORCES_NEW_CLUSTER
     replace = result.candidate(RecoveryMethod.REPLACE)
     assert FLAG_LOCATION in replace.obstacle

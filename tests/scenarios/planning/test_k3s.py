@@ -24,7 +24,7 @@ def test_restores_with_k3s_cluster_reset(planning: PlanningHarness) -> None:
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.WIPED)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESTORE
+    assert result.recommended.method is RecoveryMethod.RESTORE
     assert result.recommended.target == snapshot_id
 
     assert result.phases == [
@@ -72,7 +72,7 @@ def test_wiped_server_joins_after_its_old_member_is_removed(planning: PlanningHa
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp2": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp2"
     assert result.phases == [phase(ManualStep), phase(ManualStep, "cp2")]
 
@@ -86,5 +86,5 @@ def test_lists_the_restore_steps_without_configured_nodes(planning: PlanningHarn
 
     candidates = propose_candidates(RecoverySituation(assessment, result.observed.catalog))
 
-    restore = next(candidate for candidate in candidates if candidate.way is RecoveryMethod.RESTORE)
+    restore = next(candidate for candidate in candidates if candidate.method is RecoveryMethod.RESTORE)
     assert any(step.startswith("Join each remaining server") for step in restore.manual_steps)

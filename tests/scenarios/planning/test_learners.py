@@ -21,7 +21,7 @@ def test_replaces_a_wiped_learner(planning: PlanningHarness) -> None:
     assert result.causes == {"cp4": Cause.LEARNER_STUCK}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp4"
 
     assert not result.member("cp4").is_voter
@@ -41,7 +41,7 @@ def test_replaces_a_lagging_learner_only_on_request(planning: PlanningHarness) -
     assert result.causes == {"cp4": Cause.LEARNER_BEHIND}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.NOTHING
+    assert result.recommended.method is RecoveryMethod.NOTHING
     assert not result.recommended.target
 
     assert requested.plan.method is RecoveryMethod.REPLACE
@@ -60,7 +60,7 @@ def test_replaces_a_learner_that_is_listed_as_a_voter(planning: PlanningHarness)
     assert result.causes == {"cp4": Cause.LEARNER_STUCK}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp4"
 
 
@@ -75,7 +75,7 @@ def test_learner_that_is_listed_as_a_voter_does_not_count_toward_quorum(planning
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == {"cp2": MemberVerdict.WIPED, "cp3": MemberVerdict.LEARNER}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp1"
 
     assert not result.member("cp3").is_voter
@@ -97,7 +97,7 @@ def test_reads_the_voters_from_the_database_of_a_running_survivor(planning: Plan
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == {"cp2": MemberVerdict.WIPED, "cp3": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp1"
     assert [voter.name for voter in result.assessment.voters] == ["cp1", "cp2"]
 
@@ -119,7 +119,7 @@ def test_reads_the_voters_from_the_database_of_a_stopped_survivor(planning: Plan
         "cp3": MemberVerdict.WIPED,
     }
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp1"
     assert [voter.name for voter in result.assessment.voters] == ["cp1", "cp2"]
 
@@ -135,7 +135,7 @@ def test_ignores_removed_members_that_the_database_still_lists(planning: Plannin
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == {"cp1": MemberVerdict.DOWN}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp1"
     assert [member.name for member in result.assessment.members] == ["cp1"]
 
@@ -153,6 +153,6 @@ def test_replaces_a_learner_whose_address_changed(planning: PlanningHarness) -> 
     assert result.causes == {"cp4": Cause.LEARNER_STUCK}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp4"
     assert result.steps(UpdatePeerUrls) == []

@@ -43,7 +43,7 @@ def test_member_with_the_restored_data_is_listed_first(planning: PlanningHarness
 
     methods = possible_candidates(planning)
 
-    assert [method.way for method in methods] == [
+    assert [method.method for method in methods] == [
         RecoveryMethod.REBUILD,
         RecoveryMethod.RESTORE,
         RecoveryMethod.REPLACE,
@@ -74,8 +74,8 @@ def test_starting_an_emptied_cluster_is_listed_last_with_an_unknown_loss(
 
     restore, start = possible_candidates(planning)
 
-    assert restore.way is RecoveryMethod.RESTORE
-    assert start.way is RecoveryMethod.START
+    assert restore.method is RecoveryMethod.RESTORE
+    assert start.method is RecoveryMethod.START
     assert start.loss.revisions is None
     assert not any("ahead of" in reason or "is newer than" in reason for reason in restore.reasons)
 
@@ -86,8 +86,8 @@ def test_repair_of_an_emptied_cluster_does_not_claim_to_lose_nothing(planning: P
 
     restore, repair = possible_candidates(planning)
 
-    assert restore.way is RecoveryMethod.RESTORE
-    assert repair.way is RecoveryMethod.REPAIR
+    assert restore.method is RecoveryMethod.RESTORE
+    assert repair.method is RecoveryMethod.REPAIR
     assert repair.loss.revisions is None
 
 
@@ -161,9 +161,9 @@ def emptied_majority(planning: PlanningHarness, request: pytest.FixtureRequest) 
 def test_survivor_of_an_emptied_majority_is_listed_first_but_not_recommended(emptied_majority: PlanningHarness) -> None:
     rebuild, restore, start = possible_candidates(emptied_majority)
 
-    assert rebuild.way is RecoveryMethod.REBUILD
-    assert restore.way is RecoveryMethod.RESTORE
-    assert start.way is RecoveryMethod.START
+    assert rebuild.method is RecoveryMethod.REBUILD
+    assert restore.method is RecoveryMethod.RESTORE
+    assert start.method is RecoveryMethod.START
     assert rebuild.needs == ("--method rebuild --member cp3",)
     assert "only on cp1, cp2" in rebuild.loss.text
     assert not any(method.is_recommended for method in (rebuild, restore, start))
@@ -173,7 +173,7 @@ def test_survivor_of_an_emptied_majority_is_listed_first_but_not_recommended(emp
 def test_emptied_majority_is_rebuilt_from_the_requested_survivor(emptied_majority: PlanningHarness) -> None:
     plan = emptied_majority.plan(PlanOptions(method=RecoveryMethod.REBUILD, member="cp3"))
 
-    assert plan.chosen.way is RecoveryMethod.REBUILD
+    assert plan.chosen.method is RecoveryMethod.REBUILD
     assert plan.chosen.target == "cp3"
     assert plan.source.revision == 116
 
@@ -181,7 +181,7 @@ def test_emptied_majority_is_rebuilt_from_the_requested_survivor(emptied_majorit
 def test_member_option_alone_does_not_confirm_the_rebuild(emptied_majority: PlanningHarness) -> None:
     rebuild = possible_candidates(emptied_majority, PlanOptions(member="cp3"))[0]
 
-    assert rebuild.way is RecoveryMethod.REBUILD
+    assert rebuild.method is RecoveryMethod.REBUILD
     assert not rebuild.is_ready
 
 

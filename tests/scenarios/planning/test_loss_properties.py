@@ -141,9 +141,9 @@ class Model:
             planning.set_data_age(name, minutes=60 * data.created_hours_ago)
 
     def true_loss(self, method: Candidate) -> int:
-        if method.way is RecoveryMethod.RESTORE:
+        if method.method is RecoveryMethod.RESTORE:
             return len(self.expected - self.snapshots[method.target].writes - self.lost_before[method.target])
-        if method.way is RecoveryMethod.REBUILD:
+        if method.method is RecoveryMethod.REBUILD:
             return len(self.expected - self.members[method.target].writes)
         replaced = self.members.get(method.target, Database())
         return len((self.expected & replaced.writes) - self.current.writes)
@@ -188,7 +188,7 @@ def test_reported_loss_is_unknown_or_not_below_the_true_loss(
         methods += result.with_options(roll_back_to(snapshot_id)).candidates
 
     for method in methods:
-        if method.is_possible and method.way in (
+        if method.is_possible and method.method in (
             RecoveryMethod.RESTORE,
             RecoveryMethod.REBUILD,
             RecoveryMethod.REPLACE,

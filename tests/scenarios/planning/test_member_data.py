@@ -19,7 +19,7 @@ def test_database_with_a_damaged_page_cannot_be_a_source(planning: PlanningHarne
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.DAMAGED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp3"
     assert not result.member("cp3").can_be_source
 
@@ -33,7 +33,7 @@ def test_database_without_a_wal_can_be_a_source(planning: PlanningHarness) -> No
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.DAMAGED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp3"
     assert result.member("cp3").can_be_source
 
@@ -47,7 +47,7 @@ def test_replaces_a_member_that_has_the_data_of_a_removed_member(planning: Plann
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.DAMAGED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp3"
 
 
@@ -148,7 +148,7 @@ def test_member_with_a_corrupt_alarm_and_a_different_hash_is_damaged(planning: P
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp2": MemberVerdict.DAMAGED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp2"
 
 
@@ -163,7 +163,7 @@ def test_different_revisions_without_quorum_are_not_a_data_conflict(planning: Pl
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == {"cp3": MemberVerdict.DOWN, "cp4": MemberVerdict.DOWN, "cp5": MemberVerdict.DOWN}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp3,cp4,cp5"
 
 
@@ -183,7 +183,7 @@ def test_members_under_write_load_are_not_reported_as_diverged(planning: Plannin
     assert result.quorum is QuorumStatus.HELD
     assert not result.abnormal_members
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.NOTHING
+    assert result.recommended.method is RecoveryMethod.NOTHING
     assert not result.recommended.target
 
 

@@ -29,7 +29,7 @@ def test_starts_stopped_members_before_repairing_a_full_disk(planning: PlanningH
     result = planning.assess()
 
     assert result.candidate(RecoveryMethod.REPAIR).is_ready
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
 
 
 def test_clears_an_alarm_before_starting_or_replacing_members(planning: PlanningHarness) -> None:
@@ -58,7 +58,7 @@ def test_replaces_a_member_with_deleted_files_before_clearing_an_alarm(planning:
     result = planning.assess()
 
     assert result.candidate(RecoveryMethod.REPAIR).is_ready
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
 
 
 def test_starts_a_stopped_member_although_another_has_an_expired_certificate(planning: PlanningHarness) -> None:
@@ -69,7 +69,7 @@ def test_starts_a_stopped_member_although_another_has_an_expired_certificate(pla
     result = planning.assess()
 
     assert result.candidate(RecoveryMethod.REPAIR).is_ready
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
 
 
 def test_snapshot_option_overrides_a_recommended_rebuild(planning: PlanningHarness) -> None:
@@ -78,7 +78,7 @@ def test_snapshot_option_overrides_a_recommended_rebuild(planning: PlanningHarne
 
     result = planning.assess(PlanOptions(selector=parse_selector(snapshot_id)))
 
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.plan.method is RecoveryMethod.RESTORE
 
 
@@ -86,12 +86,12 @@ def test_snapshot_option_overrides_a_recommended_rebuild(planning: PlanningHarne
 
 
 def lossy_candidate(method: RecoveryMethod, target: str = "", *, obstacle: str = "") -> Candidate:
-    return Candidate(way=method, target=target, summary="", obstacle=obstacle, loss=Loss(text="recent writes"))
+    return Candidate(method=method, target=target, summary="", obstacle=obstacle, loss=Loss(text="recent writes"))
 
 
 def test_lists_reattaching_volumes_first_and_then_methods_without_loss(planning: PlanningHarness) -> None:
     rebuild = lossy_candidate(RecoveryMethod.REBUILD, "cp1")
-    start = Candidate(way=RecoveryMethod.START, summary="", loss=NO_LOSS)
+    start = Candidate(method=RecoveryMethod.START, summary="", loss=NO_LOSS)
     reserve = lossy_candidate(RecoveryMethod.RESERVE)
 
     assert sort_candidates([rebuild, start, reserve], observe_situation(planning)) == (reserve, start, rebuild)
@@ -108,7 +108,7 @@ def test_lists_restores_by_the_revision_that_they_recover(planning: PlanningHarn
         size_bytes=1000,
         digest=Digest.of_sha256(bytes(32)),
     )
-    replayed = older.model_copy(update={"moment": end_of_log})
+    replayed = older.model_copy(update={"restore_point": end_of_log})
 
     assert sort_candidates([older, newer, replayed], observe_situation(planning)) == (replayed, newer, older)
 

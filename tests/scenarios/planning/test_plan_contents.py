@@ -10,7 +10,7 @@ from builders.planning import ALL_MEMBERS, PlanningHarness
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.expectations import Expectations
-from etcd_dr.domain.recovery.candidate import MissingCompanions, PlanOptions, RecoveryMethod
+from etcd_dr.domain.recovery.candidate import MissingControlPlaneFiles, PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.general_advice import general_advice
 from etcd_dr.domain.recovery.planner import build_plan
 from etcd_dr.domain.recovery.situation import RecoverySituation
@@ -160,9 +160,9 @@ def test_suggests_restarting_only_the_api_servers_that_the_plan_does_not_restart
     situation = observe_situation(planning)
     restore = best_candidate(situation, RecoveryMethod.RESTORE)
     files = {"/etc/kubernetes/pki/sa.key": "cp1/etc/kubernetes/pki/sa.key"}
-    companions = MissingCompanions(replaced={"cp1": files, "cp2": files}, snapshot_id=restore.target)
+    control_plane_files = MissingControlPlaneFiles(replaced={"cp1": files, "cp2": files}, snapshot_id=restore.target)
 
-    plan = build_plan(situation, restore, origin=ORIGIN, lost_files=companions)
+    plan = build_plan(situation, restore, origin=ORIGIN, lost_files=control_plane_files)
 
     assert "run on cp2, restart them" in " ".join(plan.afterwards)
 

@@ -19,7 +19,7 @@ def test_healthy_cluster_needs_no_recovery_and_a_restore_requires_roll_back(plan
     assert result.quorum is QuorumStatus.HELD
     assert not result.abnormal_members
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.NOTHING
+    assert result.recommended.method is RecoveryMethod.NOTHING
     assert not result.recommended.target
 
     assert [member.node for member in result.assessment.members] == ["cp1", "cp2", "cp3"]
@@ -41,7 +41,7 @@ def test_reads_the_member_list_from_the_nodes_if_there_is_no_store(planning: Pla
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.DOWN)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp1,cp2,cp3"
 
     assert result.assessment.cluster_id == CLUSTER_ID
@@ -58,7 +58,7 @@ def test_assesses_the_cluster_if_the_store_denies_access(planning: PlanningHarne
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.DOWN)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp1,cp2,cp3"
 
     assert result.observed.catalog.failure_code == "store.denied"
@@ -90,7 +90,7 @@ def test_declarations_do_not_override_observations(planning: PlanningHarness) ->
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == {"cp1": MemberVerdict.WIPED, "cp2": MemberVerdict.DOWN}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp2"
     assert "does not exist" in result.member("cp1").contradiction
     assert "its data exists" in result.member("cp2").contradiction
@@ -106,7 +106,7 @@ def test_reports_a_node_that_times_out_as_unreachable(planning: PlanningHarness)
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == {"cp1": MemberVerdict.UNKNOWN}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert not result.recommended.target
     assert result.member("cp1").node_state.failure_code == "node.unreachable"
 
@@ -120,7 +120,7 @@ def test_lists_members_without_a_node_and_nodes_without_a_member(planning: Plann
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"spare": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "spare"
 
     assert [member.name for member in result.assessment.members] == ["cp1", "cp2", "cp3", "spare"]
@@ -138,7 +138,7 @@ def test_highest_observed_revision_includes_damaged_snapshots(planning: Planning
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == {"cp1": MemberVerdict.WIPED, "cp2": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp3"
     assert result.assessment.highest_observed_revision == 5000
 
@@ -158,7 +158,7 @@ def test_matches_wiped_k3s_members_to_nodes_by_name_prefix(planning: PlanningHar
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == {"cp1-0a1b2c3d": MemberVerdict.WIPED, "cp2-0a1b2c3d": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESTORE
+    assert result.recommended.method is RecoveryMethod.RESTORE
     assert result.recommended.target == snapshot_id
 
     assert [member.name for member in result.assessment.members] == ["cp1-0a1b2c3d", "cp2-0a1b2c3d"]

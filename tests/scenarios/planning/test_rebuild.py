@@ -58,7 +58,7 @@ def test_rebuilds_from_the_survivor_when_two_of_three_disks_are_lost(planning: P
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == {"cp1": MemberVerdict.WIPED, "cp2": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp3"
 
     assert result.phases == [
@@ -109,7 +109,7 @@ def test_copies_a_stopped_survivor_first_and_allows_for_a_nospace_alarm(planning
         "cp3": MemberVerdict.DOWN,
     }
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp3"
 
     assert_step_order(result.plan, [StopEtcd, FetchSurvivor, BuildData, StageData, SetDataAside])
@@ -133,7 +133,7 @@ def test_frees_space_before_the_first_write_if_the_survivor_was_full(planning: P
     assert result.causes == {"cp3": Cause.NO_SPACE}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp3"
     assert_consecutive_phases(
         result,
@@ -160,7 +160,7 @@ def test_requests_a_larger_quota_before_stopping_anything_if_the_data_exceeds_it
     assert result.causes == {"cp3": Cause.NO_SPACE}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp3"
 
     rebuild = result.candidate(RecoveryMethod.REBUILD)
@@ -178,7 +178,7 @@ def test_omits_a_lost_node_from_the_new_cluster(planning: PlanningHarness) -> No
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == {"cp1": MemberVerdict.WIPED, "cp2": MemberVerdict.SAID_LOST}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp3"
     assert result.unrecovered_members == {"cp2": MemberVerdict.SAID_LOST}
 

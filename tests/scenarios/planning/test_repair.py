@@ -56,7 +56,7 @@ def test_starts_all_members_after_the_cause_is_fixed_manually(
     assert result.causes == dict.fromkeys(ALL_MEMBERS, cause)
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPAIR
+    assert result.recommended.method is RecoveryMethod.REPAIR
     assert result.recommended.target == cause
 
     assert len(result.recommended.manual_steps) == 3
@@ -87,7 +87,7 @@ def test_defragments_the_leader_last_and_then_disarms_the_nospace_alarm(planning
     assert result.causes == {"cp2": Cause.NO_SPACE}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPAIR
+    assert result.recommended.method is RecoveryMethod.REPAIR
     assert result.recommended.target == Cause.NO_SPACE
 
     assert result.phases == [
@@ -117,7 +117,7 @@ def test_starts_and_defragments_a_stopped_member_before_disarming_the_alarm(plan
     assert result.causes == {"cp1": Cause.NO_SPACE}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPAIR
+    assert result.recommended.method is RecoveryMethod.REPAIR
     assert result.recommended.target == Cause.NO_SPACE
     assert_consecutive_phases(
         result,
@@ -140,7 +140,7 @@ def test_defragments_a_full_cluster_after_starting_it(planning: PlanningHarness)
     assert result.causes == dict.fromkeys(ALL_MEMBERS, Cause.NO_SPACE)
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp1,cp2,cp3"
 
     assert [step.member for step in result.steps(DefragmentMember)] == ["cp1", "cp2", "cp3"]
@@ -158,7 +158,7 @@ def test_regains_quorum_before_repairing_an_alarm(planning: PlanningHarness) -> 
     assert result.causes == {"cp2": Cause.NO_SPACE}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp1,cp3"
 
 
@@ -172,7 +172,7 @@ def test_only_disarms_a_corrupt_alarm_if_the_hashes_match(planning: PlanningHarn
     assert result.causes == {"cp2": Cause.FALSE_CORRUPT}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPAIR
+    assert result.recommended.method is RecoveryMethod.REPAIR
     assert result.recommended.target == Cause.FALSE_CORRUPT
     assert result.steps(DefragmentMember) == []
 
@@ -187,7 +187,7 @@ def test_updates_the_peer_urls_of_a_member_whose_address_changed(planning: Plann
     assert result.causes == {"cp3": Cause.ADDRESS_CHANGED}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPAIR
+    assert result.recommended.method is RecoveryMethod.REPAIR
     assert result.recommended.target == Cause.ADDRESS_CHANGED
 
     [update_peer_urls] = result.steps(UpdatePeerUrls)
@@ -207,7 +207,7 @@ def test_updates_the_peer_urls_of_a_serving_member_without_starting_it(planning:
     assert result.causes == {"cp3": Cause.ADDRESS_CHANGED}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPAIR
+    assert result.recommended.method is RecoveryMethod.REPAIR
     assert result.recommended.target == Cause.ADDRESS_CHANGED
 
     [update_peer_urls] = result.steps(UpdatePeerUrls)
@@ -227,7 +227,7 @@ def test_quorum_may_return_if_one_member_kept_its_address(planning: PlanningHarn
     assert result.causes == {"cp1": Cause.ADDRESS_CHANGED, "cp2": Cause.ADDRESS_CHANGED}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp1,cp2,cp3"
     assert "etcdctl member update" in result.member("cp1").evidence[-1]
 
@@ -243,7 +243,7 @@ def test_quorum_may_return_if_one_node_has_both_its_old_and_new_address(planning
     assert result.causes == {"cp2": Cause.ADDRESS_CHANGED, "cp3": Cause.ADDRESS_CHANGED}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp1,cp2,cp3"
 
 
@@ -258,7 +258,7 @@ def test_quorum_may_return_if_one_peer_url_uses_a_host_name(planning: PlanningHa
     assert result.causes == {"cp2": Cause.ADDRESS_CHANGED, "cp3": Cause.ADDRESS_CHANGED}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp1,cp2,cp3"
 
 
@@ -272,7 +272,7 @@ def test_rebuilds_if_all_addresses_changed(planning: PlanningHarness) -> None:
     assert result.causes == dict.fromkeys(ALL_MEMBERS, Cause.ADDRESS_CHANGED)
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp1"
 
     assert result.plan.expected.members[0].peer_urls == ("https://10.1.0.1:2380",)
@@ -294,7 +294,7 @@ def test_rebuilds_if_the_only_member_that_kept_its_address_is_wiped(planning: Pl
     assert result.causes == {"cp1": Cause.ADDRESS_CHANGED, "cp2": Cause.ADDRESS_CHANGED}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp1"
 
 
@@ -314,6 +314,6 @@ def test_warns_if_a_liveness_probe_could_interrupt_the_defragmentation(
 
     result = planning.assess()
 
-    [repair] = [candidate for candidate in result.candidates if candidate.way is RecoveryMethod.REPAIR]
+    [repair] = [candidate for candidate in result.candidates if candidate.method is RecoveryMethod.REPAIR]
     assert repair.is_recommended
     assert len(repair.warnings) == warning_count

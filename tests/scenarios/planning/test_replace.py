@@ -33,7 +33,7 @@ def test_replaces_a_wiped_member_without_data_loss(planning: PlanningHarness) ->
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp2": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp2"
 
     assert any("/var/lib/etcd" in line for line in result.member("cp2").evidence)
@@ -73,7 +73,7 @@ def test_stops_a_diverged_member_before_taking_a_snapshot(planning: PlanningHarn
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.DAMAGED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp3"
 
     assert_step_order(result.plan, [StopEtcd, TakeSnapshot])
@@ -120,7 +120,7 @@ def test_removes_all_lost_voters_but_adds_only_one(planning: PlanningHarness) ->
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp4": MemberVerdict.WIPED, "cp5": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp4"
 
     assert [step.member for step in result.steps(RemoveMember)] == ["cp5", "cp4"]
@@ -140,7 +140,7 @@ def test_makes_duplicate_member_names_unique_for_the_joining_member(planning: Pl
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp3"
     [start] = result.steps(StartEtcd)
     assert list(start.joins) == [f"cp1-{member_id('cp2')}", f"cp1-{member_id('cp1')}", "cp3"]
@@ -177,7 +177,7 @@ def test_removes_the_lost_member_before_a_new_node_joins(planning: PlanningHarne
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.SAID_LOST, "cp4": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp4"
 
     assert [step.member for step in result.steps(RemoveMember)] == ["cp3"]
@@ -302,7 +302,7 @@ def test_replaces_a_member_after_the_learner_is_promoted(planning: PlanningHarne
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp3"
 
 
@@ -335,7 +335,7 @@ def test_replaces_a_wiped_learner_first_and_also_removes_the_wiped_voter(plannin
     assert result.causes == {"cp4": Cause.LEARNER_STUCK}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp4"
 
     assert [step.member for step in result.steps(RemoveMember)] == ["cp3", "cp4"]
@@ -355,7 +355,7 @@ def test_replaces_a_learner_that_cannot_be_promoted_first(planning: PlanningHarn
     assert result.causes == {"cp4": Cause.LEARNER_STUCK}
     assert not result.assessment.data_conflict
     assert not result.assessment.access_problem
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp4"
     manual_steps = [step for candidate in result.candidates for step in candidate.manual_steps]
     assert manual_steps[0].startswith("Remove learner cp4:\n")
@@ -370,7 +370,7 @@ def test_reminds_the_user_to_remove_the_systemd_drop_in(planning: PlanningHarnes
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"cp3": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "cp3"
     assert_contains_in_order(
         " ".join(result.plan.afterwards), "cp3", "zy-etcd-dr-join-20260820T030000Z-000000000001.conf"

@@ -41,7 +41,7 @@ def test_restores_the_snapshot_when_all_disks_are_lost(planning: PlanningHarness
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.WIPED)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESTORE
+    assert result.recommended.method is RecoveryMethod.RESTORE
     assert result.recommended.target == snapshot_id
 
     assert result.phases[:2] == [phase(Preflight), phase(FetchSnapshot)]
@@ -64,7 +64,7 @@ def test_lists_all_methods_as_impossible_without_data_or_snapshots(planning: Pla
     assert not result.other_problems
     assert result.recommended is None
 
-    assert [candidate.way for candidate in result.candidates] == [
+    assert [candidate.method for candidate in result.candidates] == [
         RecoveryMethod.NOTHING,
         RecoveryMethod.START,
         RecoveryMethod.REPAIR,
@@ -114,7 +114,7 @@ def test_skips_the_newest_snapshot_if_it_is_damaged(planning: PlanningHarness) -
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.WIPED)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESTORE
+    assert result.recommended.method is RecoveryMethod.RESTORE
     assert result.recommended.target == older_id
     assert_contains_in_order(" ".join(result.candidate(RecoveryMethod.RESTORE).reasons), newer_id, "damaged")
 
@@ -245,7 +245,7 @@ def test_recommends_a_snapshot_from_a_compatible_etcd_version(planning: Planning
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.WIPED)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESTORE
+    assert result.recommended.method is RecoveryMethod.RESTORE
     assert result.recommended.target == snapshot_id
 
 
@@ -358,7 +358,7 @@ def test_omits_members_that_are_declared_lost_from_the_new_cluster(planning: Pla
         "cp3": MemberVerdict.WIPED,
     }
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESTORE
+    assert result.recommended.method is RecoveryMethod.RESTORE
     assert result.recommended.target == snapshot_id
 
     assert [member.name for member in result.plan.expected.members] == ["cp3"]
@@ -394,7 +394,7 @@ def test_makes_duplicate_member_names_unique(planning: PlanningHarness) -> None:
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.WIPED)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESTORE
+    assert result.recommended.method is RecoveryMethod.RESTORE
     assert result.recommended.target == snapshot_id
 
     assert [step.member for step in result.steps(BuildData)] == ["etcd-cp1", "etcd-cp2", "etcd-cp3"]
@@ -413,7 +413,7 @@ def test_does_not_fence_nodes_without_etcd_clients(planning: PlanningHarness) ->
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.WIPED)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESTORE
+    assert result.recommended.method is RecoveryMethod.RESTORE
     assert result.recommended.target == snapshot_id
 
     assert result.steps(FenceWriters) == []
@@ -437,7 +437,7 @@ def test_revision_bump_of_an_earlier_recovery_is_not_counted_as_loss(
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.WIPED)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESTORE
+    assert result.recommended.method is RecoveryMethod.RESTORE
     assert result.recommended.target == newer_id
 
     restore = requested.candidate(RecoveryMethod.RESTORE)

@@ -141,7 +141,7 @@ def test_method_is_offered_without_a_snapshot(planning: PlanningHarness, store: 
 
     result = PlanningResult(planning.observe(), PlanAuthor("me@here", "0", planning.context), DEFAULT_OPTIONS, None)
 
-    assert result.recommended.way is method
+    assert result.recommended.method is method
     assert_restore_follows_recommendation(result)
 
 

@@ -148,7 +148,7 @@ class TestReportedLoss:
 
         result = planning.assess()
 
-        assert result.recommended.way is RecoveryMethod.START
+        assert result.recommended.method is RecoveryMethod.START
         assert result.recommended.loss == NO_LOSS
         assert [step.lowest_revision for step in result.steps(VerifyCluster)] == [1000]
 
@@ -179,7 +179,7 @@ class TestReportedLoss:
         result = planning.assess()
 
         assert result.member("cp1").verdict is MemberVerdict.DAMAGED
-        assert result.recommended.way is RecoveryMethod.REBUILD
+        assert result.recommended.method is RecoveryMethod.REBUILD
 
     def test_a_start_that_needs_a_damaged_wal_is_not_offered(self, planning: PlanningHarness) -> None:
         planning.wipe("cp1")
@@ -205,7 +205,7 @@ class TestReportedLoss:
 
         result = planning.assess()
 
-        assert result.recommended.way is RecoveryMethod.START
+        assert result.recommended.method is RecoveryMethod.START
         assert result.recommended.loss.revisions is None
 
 

@@ -37,7 +37,7 @@ def test_prefers_the_database_of_a_member_that_cannot_start_to_an_older_snapshot
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == {"cp1": MemberVerdict.DAMAGED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp1"
     assert result.plan.chosen.loss.revisions is None
 
@@ -53,7 +53,7 @@ def test_rebuild_does_not_require_a_store(planning: PlanningHarness) -> None:
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == {"cp1": MemberVerdict.DAMAGED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp1"
 
 
@@ -126,7 +126,7 @@ def test_survivor_that_waits_for_quorum_is_a_source_and_is_kept_by_a_restore(pla
         "cp3": MemberVerdict.DOWN,
     }
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp3"
 
     assert "cp3" in [step.node for step in requested.steps(SetDataAside)]
@@ -147,7 +147,7 @@ def test_rebuilds_from_a_survivor_without_a_wal(planning: PlanningHarness) -> No
         "cp3": MemberVerdict.DAMAGED,
     }
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp3"
 
 
@@ -169,7 +169,7 @@ def test_chooses_the_survivor_by_applied_index_rather_than_revision(planning: Pl
         "cp5": MemberVerdict.WIPED,
     }
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp2"
     rebuild = result.candidate(RecoveryMethod.REBUILD)
     assert_contains_in_order(" ".join(rebuild.reasons), "highest applied index", "regardless of its Raft term")
@@ -187,7 +187,7 @@ def test_does_not_prefer_a_survivor_for_its_higher_raft_term(planning: PlanningH
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == dict.fromkeys(("cp1", "cp2", "cp3"), MemberVerdict.WIPED)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp5"
 
 
@@ -200,7 +200,7 @@ def test_prefers_a_snapshot_that_is_newer_than_the_survivor(planning: PlanningHa
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == {"cp1": MemberVerdict.WIPED, "cp2": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESTORE
+    assert result.recommended.method is RecoveryMethod.RESTORE
     assert result.recommended.target == snapshot_id
 
     assert result.possible_methods == [RecoveryMethod.RESTORE, RecoveryMethod.REBUILD]

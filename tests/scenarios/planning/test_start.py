@@ -22,7 +22,7 @@ def test_starts_all_stopped_members_and_expects_the_original_cluster_id(planning
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.DOWN)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp1,cp2,cp3"
 
     assert result.phases == [
@@ -67,7 +67,7 @@ def test_does_not_create_a_new_cluster_if_the_members_can_be_started(
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.DOWN)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp1,cp2,cp3"
 
     error = requested.expect_planning_error()
@@ -83,7 +83,7 @@ def test_waits_for_a_member_that_is_running_but_unresponsive(planning: PlanningH
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == dict.fromkeys(ALL_MEMBERS, MemberVerdict.DOWN)
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp1,cp2,cp3"
 
     start = result.candidate(RecoveryMethod.START)
@@ -102,7 +102,7 @@ def test_waits_for_partitioned_members(planning: PlanningHarness) -> None:
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert not result.abnormal_members
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert not result.recommended.target
     assert result.phases == [
         phase(Preflight),
@@ -125,7 +125,7 @@ def test_does_not_wait_for_a_wiped_member_and_reports_it_as_unrecovered(planning
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == {"cp1": MemberVerdict.WIPED, "cp2": MemberVerdict.DOWN, "cp3": MemberVerdict.DOWN}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp2,cp3"
 
     [await_cluster] = result.steps(AwaitCluster)
@@ -145,7 +145,7 @@ def test_does_not_wait_for_a_wiped_member_that_only_the_databases_list(planning:
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == {"cp1": MemberVerdict.DOWN, "cp2": MemberVerdict.DOWN, "cp3": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp1,cp2"
     [await_cluster] = result.steps(AwaitCluster)
     assert await_cluster.may_be_absent == (member_id("cp3"),)
@@ -166,7 +166,7 @@ def test_does_not_report_a_running_learner_as_unrecovered(planning: PlanningHarn
         "cp6": MemberVerdict.LEARNER,
     }
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp4"
     assert result.unrecovered_members == {"cp5": MemberVerdict.WIPED}
 
@@ -181,7 +181,7 @@ def test_members_that_are_declared_intact_are_started_manually(planning: Plannin
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == {"cp1": MemberVerdict.SAID_INTACT, "cp2": MemberVerdict.SAID_INTACT}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert not result.recommended.target
     assert result.phases[:3] == [phase(Preflight), phase(ManualStep, "cp1"), phase(ManualStep, "cp2")]
 
@@ -196,7 +196,7 @@ def test_starts_a_voter_that_was_added_but_never_started(planning: PlanningHarne
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == {"cp2": MemberVerdict.NEVER_STARTED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp2"
 
     [start_etcd] = result.steps(StartEtcd)
@@ -214,7 +214,7 @@ def test_unstarted_voter_without_a_node_must_be_started_manually_or_declared_los
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == {voter_id: MemberVerdict.NEVER_STARTED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert not result.recommended.target
     start = result.candidate(RecoveryMethod.START)
     assert_contains_in_order(
@@ -234,7 +234,7 @@ def test_rebuilds_if_an_unstarted_voter_that_quorum_requires_is_declared_lost(pl
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
     assert result.abnormal_members == {voter_id: MemberVerdict.SAID_LOST}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REBUILD
+    assert result.recommended.method is RecoveryMethod.REBUILD
     assert result.recommended.target == "cp1"
 
 
@@ -246,7 +246,7 @@ def test_suggests_removing_an_unstarted_voter_while_the_cluster_has_quorum(plann
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {voter_id: MemberVerdict.NEVER_STARTED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert not result.recommended.target
 
     start = result.candidate(RecoveryMethod.START)
@@ -263,7 +263,7 @@ def test_unstarted_voter_does_not_require_a_rebuild_if_other_members_can_start(p
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == {voter_id: MemberVerdict.NEVER_STARTED, "cp3": MemberVerdict.DOWN}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp3"
 
     start = result.candidate(RecoveryMethod.START)
@@ -281,5 +281,5 @@ def test_starts_the_other_members_after_an_unstarted_voter_is_declared_lost(plan
     assert result.quorum is QuorumStatus.MAY_RETURN
     assert result.abnormal_members == {voter_id: MemberVerdict.SAID_LOST, "cp3": MemberVerdict.DOWN}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.START
+    assert result.recommended.method is RecoveryMethod.START
     assert result.recommended.target == "cp3"

@@ -42,10 +42,10 @@ def test_member_that_is_declared_lost_does_not_block_a_restore(planning: Plannin
     planning.wipe(*ALL_MEMBERS)
     planning.declare_lost("cp3")
 
-    assert planning.assess().recommended.way is RecoveryMethod.RESTORE
+    assert planning.assess().recommended.method is RecoveryMethod.RESTORE
 
 
 def test_method_that_does_not_touch_the_node_remains_available(planning: PlanningHarness) -> None:
     planning.wipe("cp2")
 
-    assert planning.assess().recommended.way is RecoveryMethod.REPLACE
+    assert planning.assess().recommended.method is RecoveryMethod.REPLACE

@@ -45,7 +45,7 @@ def test_prefers_reattaching_a_volume_to_replacing_the_member(
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"etcd-1": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESERVE
+    assert result.recommended.method is RecoveryMethod.RESERVE
     assert result.recommended.target == "etcd-1"
     assert result.phases[:7] == [
         phase(Preflight),
@@ -76,7 +76,7 @@ def test_prefers_reattaching_volumes_to_rebuilding_from_a_survivor(
     result = planning.assess()
 
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
-    assert result.recommended.way is RecoveryMethod.RESERVE
+    assert result.recommended.method is RecoveryMethod.RESERVE
     assert result.recommended.target == "etcd-0,etcd-1"
     assert result.candidate(RecoveryMethod.REBUILD).reasons[0].startswith("newer data may be on pv-0, pv-1")
 
@@ -92,7 +92,7 @@ def test_reattaches_one_of_three_volumes_without_starting_etcd(
     result = planning.assess()
 
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
-    assert result.recommended.way is RecoveryMethod.RESERVE
+    assert result.recommended.method is RecoveryMethod.RESERVE
     assert result.recommended.target == "etcd-2"
     assert result.steps(StartEtcd) == []
 
@@ -176,7 +176,7 @@ def test_ignores_the_old_volumes_of_members_that_were_replaced_one_by_one(
     assert result.quorum is QuorumStatus.HELD
     assert not result.abnormal_members
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.NOTHING
+    assert result.recommended.method is RecoveryMethod.NOTHING
     assert not result.recommended.target
 
 
@@ -188,7 +188,7 @@ def test_ignores_the_old_volumes_of_a_restored_cluster(planning: PlanningHarness
     assert result.quorum is QuorumStatus.HELD
     assert not result.abnormal_members
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.NOTHING
+    assert result.recommended.method is RecoveryMethod.NOTHING
     assert not result.recommended.target
     assert result.possible_methods == [RecoveryMethod.NOTHING]
 
@@ -204,7 +204,7 @@ def test_ignores_old_volumes_if_a_snapshot_was_taken_days_after_their_release(
     assert result.quorum is QuorumStatus.HELD
     assert not result.abnormal_members
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.NOTHING
+    assert result.recommended.method is RecoveryMethod.NOTHING
     assert not result.recommended.target
 
 
@@ -219,7 +219,7 @@ def test_does_not_reattach_the_old_volume_of_a_healthy_member(
     assert result.quorum is QuorumStatus.HELD
     assert not result.abnormal_members
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.NOTHING
+    assert result.recommended.method is RecoveryMethod.NOTHING
     assert not result.recommended.target
 
     assert requested.candidate(RecoveryMethod.RESERVE).obstacle.endswith("discard the writes on the new volume")
@@ -234,7 +234,7 @@ def test_user_must_choose_between_two_volumes_of_one_pvc(planning: PlanningHarne
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"etcd-1": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "etcd-1"
 
     reserve = result.candidate(RecoveryMethod.RESERVE)
@@ -283,7 +283,7 @@ def test_does_not_recommend_a_volume_released_before_the_other_pvcs_were_created
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"etcd-1": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.REPLACE
+    assert result.recommended.method is RecoveryMethod.REPLACE
     assert result.recommended.target == "etcd-1"
     reserve = result.candidate(RecoveryMethod.RESERVE)
     assert_contains_in_order(" ".join(reserve.because), "earlier installation. It was released at", "before")
@@ -351,7 +351,7 @@ def test_other_platforms_do_not_list_the_method(planning: PlanningHarness) -> No
 
     plan = planning.plan()
 
-    assert RecoveryMethod.RESERVE not in [candidate.way for candidate in plan.refused]
+    assert RecoveryMethod.RESERVE not in [candidate.method for candidate in plan.refused]
 
 
 def test_other_platforms_reject_a_request_for_the_method(planning: PlanningHarness) -> None:
@@ -455,7 +455,7 @@ def test_resume_reattaches_the_volume_after_an_api_failure(
     assert result.quorum is QuorumStatus.HELD
     assert not result.abnormal_members
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.NOTHING
+    assert result.recommended.method is RecoveryMethod.NOTHING
     assert not result.recommended.target
 
 
@@ -478,5 +478,5 @@ def test_abort_reverts_the_binding_after_an_api_failure(
     assert result.quorum is QuorumStatus.HELD
     assert result.abnormal_members == {"etcd-1": MemberVerdict.WIPED}
     assert not result.other_problems
-    assert result.recommended.way is RecoveryMethod.RESERVE
+    assert result.recommended.method is RecoveryMethod.RESERVE
     assert result.recommended.target == "etcd-1"

@@ -107,7 +107,7 @@ def test_former_method_selects_the_same_method():
     parsed = parse_command_line("recover", "plan", "--way", "reserve")
 
     assert parsed == parse_command_line("recover", "plan", "--method", "reserve-volumes")
-    assert parsed.values["way"] == "reserve"
+    assert parsed.values["method"] == "reserve"
 
 
 def test_values_that_look_like_former_options_are_not_replaced():

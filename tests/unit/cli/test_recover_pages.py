@@ -177,10 +177,10 @@ def test_documents_have_the_documented_keys(recovered: RecoveryHarness) -> None:
 def test_possible_methods_are_listed_first_with_their_commands() -> None:
     """Users take "cannot be used" literally, so that list has only methods that no option can enable."""
     impossible = Candidate(
-        way=RecoveryMethod.RESTORE, summary="restore it", obstacle="there is no snapshot", loss=NO_LOSS
+        method=RecoveryMethod.RESTORE, summary="restore it", obstacle="there is no snapshot", loss=NO_LOSS
     )
     needs_option = Candidate(
-        way=RecoveryMethod.START,
+        method=RecoveryMethod.START,
         summary="start them",
         loss=NO_LOSS,
         needs=("--assume-intact cp2",),
@@ -195,7 +195,7 @@ def test_possible_methods_are_listed_first_with_their_commands() -> None:
 
 def test_json_keeps_the_values_that_programs_match(recovered: RecoveryHarness) -> None:
     needs = ("--method replace --member cp2", "--assume-lost cp3")
-    candidate = Candidate(way=RecoveryMethod.REPLACE, target="cp2", summary="replace cp2", loss=NO_LOSS, needs=needs)
+    candidate = Candidate(method=RecoveryMethod.REPLACE, target="cp2", summary="replace cp2", loss=NO_LOSS, needs=needs)
 
     document: dict[str, Any] = AssessmentDocument.of(recovered.assessment(), [candidate]).to_dict()
     page = render(candidate_block(candidate, number=1))
@@ -226,7 +226,7 @@ def test_merges_texts_that_differ_only_in_the_member_name() -> None:
 
 def test_doing_nothing_has_no_time_estimate() -> None:
     """`about 0.0s, from measured rates` would claim a measurement that was never made."""
-    candidate = Candidate(way=RecoveryMethod.NOTHING, summary="leave it alone", loss=NO_LOSS, expected_seconds=0.0)
+    candidate = Candidate(method=RecoveryMethod.NOTHING, summary="leave it alone", loss=NO_LOSS, expected_seconds=0.0)
 
     assert "estimated time:" not in render(candidate_block(candidate, number=1))
 
@@ -236,11 +236,11 @@ def test_run_command_repeats_the_options_that_selected_the_plan() -> None:
     point_in_time = parse_plan_choice(
         RecoveryPlanOptions(at="2026-12-21T10:42:13Z", allow_data_loss=True, lost=["cp 2"]), now=datetime.now(UTC)
     )
-    member = parse_plan_choice(RecoveryPlanOptions(way=RecoveryMethod.REBUILD, member="cp3"), now=datetime.now(UTC))
+    member = parse_plan_choice(RecoveryPlanOptions(method=RecoveryMethod.REBUILD, member="cp3"), now=datetime.now(UTC))
     restores = Candidate(
-        way=RecoveryMethod.RESTORE, target="2026-12-21T104000Z-00000000000a", summary="restore it", loss=NO_LOSS
+        method=RecoveryMethod.RESTORE, target="2026-12-21T104000Z-00000000000a", summary="restore it", loss=NO_LOSS
     )
-    rebuilds = restores.model_copy(update={"way": RecoveryMethod.REBUILD, "target": "cp3"})
+    rebuilds = restores.model_copy(update={"method": RecoveryMethod.REBUILD, "target": "cp3"})
 
     assert (
         format_plan_flags(point_in_time, restores)

@@ -148,7 +148,8 @@ def test_pruned_snapshot_counts_if_its_removal_record_is_trusted() -> None:
     [
         pytest.param([removal_record(entry, UNSIGNED) for entry in FIVE_DAYS], id="unsigned records"),
         pytest.param(
-            [removal_record(entry, was_vouched_for=False, proofs=[]) for entry in FIVE_DAYS], id="unsigned snapshots"
+            [removal_record(entry, was_vouched_for=False, verifications=[]) for entry in FIVE_DAYS],
+            id="unsigned snapshots",
         ),
     ],
 )
@@ -235,7 +236,7 @@ def test_change_log_coverage_counts_after_the_log_and_its_snapshots_are_pruned()
 
 def test_reports_damage_that_was_detected_before_the_snapshot_was_pruned() -> None:
     failed = PastVerification(level=VerificationLevel.STORED, result=VerificationResult.FAILED, at=TENTH.taken_at + DAY)
-    record = removal_record(TENTH, proofs=[*removal_record(TENTH).removed.proofs, failed])
+    record = removal_record(TENTH, verifications=[*removal_record(TENTH).removed.verifications, failed])
 
     report = november_report(WITHOUT_TENTH, removed=(record,))
 

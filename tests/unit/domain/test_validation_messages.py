@@ -27,7 +27,7 @@ class Record(BaseModel):
     form: Literal["table", "json"] = "table"
     slug: Annotated[str, Field(pattern="^[a-z]+$", min_length=1)] = "a"
     at: AwareDatetime | None = None
-    moment: datetime | None = None
+    restore_point: datetime | None = None
     inner: Inner = Inner()
 
 
@@ -51,7 +51,7 @@ class Record(BaseModel):
         ("slug", "A", "must match the pattern ^[a-z]+$"),
         ("slug", "", "must have at least 1 character"),
         ("at", "2026-08-20T03:00:00", "must include a time zone, such as Z"),
-        ("moment", "soon", "must be a timestamp such as 2026-08-20T03:00:00Z"),
+        ("restore_point", "soon", "must be a timestamp such as 2026-08-20T03:00:00Z"),
         ("inner", 7, "must be a mapping"),
         ("unknown", 7, "is not a known key"),
     ],

@@ -17,12 +17,12 @@ from etcd_dr.domain.changes.recording import RecordingGap, RecordingState
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.report import MemberHealth, MemberRole
 from etcd_dr.domain.members.observation import ProbeResult
-from etcd_dr.domain.nodes.expectations import Expectations, RebuildProblem
+from etcd_dr.domain.nodes.expectations import Expectations, ReprovisionProblem
 from etcd_dr.domain.objects.inventory import NamespaceLoss, SnapshotObjects
 from etcd_dr.domain.readiness.verdict import IGNORED_CODES
 from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
 from etcd_dr.domain.snapshots.catalog import Catalog, RecoveredSnapshot
-from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
+from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.domain.usage import StoredUsage
 from etcd_dr.errors import Failure
@@ -182,8 +182,10 @@ def test_cluster_page_starts_with_the_verdict_and_its_figures(client: PageClient
 
 
 def test_pages_show_that_a_backup_does_not_survive_the_loss_of_all_machines(client: PageClient) -> None:
-    problem = RebuildProblem(code=RebuildCode.FILE_MISSING, summary="missing", paths=("/etc/haproxy/haproxy.cfg",))
-    incomplete = with_manifest(snapshot(NOW - HOUR), expects=Expectations(rebuild=(problem,)))
+    problem = ReprovisionProblem(
+        code=ReprovisionCode.FILE_MISSING, summary="missing", paths=("/etc/haproxy/haproxy.cfg",)
+    )
+    incomplete = with_manifest(snapshot(NOW - HOUR), expects=Expectations(reprovision=(problem,)))
 
     page = visible_text(prod_page_with(client, catalog=catalog_of(incomplete)))
 
@@ -448,7 +450,7 @@ def test_every_readiness_reason_is_documented() -> None:
     codes = set(re.findall(r'"(\w+\.\w+)"', source)) - IGNORED_CODES
 
     assert len(codes) > 15
-    assert {code for code in {*codes, *RebuildCode} if f"`{code}`" not in text} == set()
+    assert {code for code in {*codes, *ReprovisionCode} if f"`{code}`" not in text} == set()
 
 
 def test_shows_the_upgrade_verdict_with_its_findings_and_the_check_command(

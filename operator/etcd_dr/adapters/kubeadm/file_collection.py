@@ -9,11 +9,11 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from etcd_dr.adapters.companions import FileCollection, ListFiles, ReadFile, read_mode_and_content, walk_files
+from etcd_dr.adapters.control_plane_files import FileCollection, ListFiles, ReadFile, read_mode_and_content, walk_files
 from etcd_dr.adapters.kubeadm.node_mounts import locate_node_path
 from etcd_dr.domain.kubeadm.reprovision_files import KUBEADM_MANIFESTS, find_needed_paths
 from etcd_dr.domain.nodes.kubernetes_paths import MANIFESTS_DIRECTORY
-from etcd_dr.domain.snapshots.companions import LOCAL, CompanionLimits
+from etcd_dr.domain.snapshots.control_plane_files import LOCAL, ControlPlaneFileLimits
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.files import GatheredFiles
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class LocalKubeadmSource:
-    """A `CompanionSource` that reads the files for a rebuild from this machine, which is a kubeadm node.
+    """A `ControlPlaneFileSource` that reads the files for reprovisioning from this machine, which is a kubeadm node.
 
     It omits the node's own certificates and kubeconfigs, because a recovery cannot tell which node they belong to.
     `root` is the directory that contains the node's file system.
@@ -31,9 +31,9 @@ class LocalKubeadmSource:
     def __init__(self, root: Path = Path("/")) -> None:
         self._root = str(root).rstrip("/")
 
-    def gather(self, *, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
+    def gather(self, *, limits: ControlPlaneFileLimits, cancellation: Cancellation) -> GatheredFiles:
         collection = FileCollection(LOCAL, limits, cancellation)
-        _add_rebuild_files(collection, list_files=partial(self._list_files, collection), read=self._read)
+        _add_reprovision_files(collection, list_files=partial(self._list_files, collection), read=self._read)
         if not collection.files and not collection.missing:
             collection.missing[MANIFESTS_DIRECTORY] = "this machine has no static pod manifests"
         return collection.result()
@@ -72,10 +72,10 @@ class KubeadmFileSearch:
         return self._open_shell(node)
 
     def add_files(self, collection: FileCollection, *, list_files: ListFiles, read: ReadFile) -> None:
-        _add_rebuild_files(collection, list_files=list_files, read=read)
+        _add_reprovision_files(collection, list_files=list_files, read=read)
 
 
-def _add_rebuild_files(collection: FileCollection, *, list_files: ListFiles, read: ReadFile) -> None:
+def _add_reprovision_files(collection: FileCollection, *, list_files: ListFiles, read: ReadFile) -> None:
     """Add the static pod manifests, the cluster's identity, the node's settings, and every file that they lead to.
 
     A file that does not exist is not recorded as missing here. The check of the files against the snapshot reports it.

@@ -314,7 +314,7 @@ def _parse_snapshot_result(status: Mapping[str, Any]) -> SnapshotRequestResult:
         store=str(status["store"]),
         proven=str(status["proven"]),
         is_pinned=bool(status.get("pinned")),
-        proofs=tuple(
+        verifications=tuple(
             RequestCheckSummary(item["level"], item["result"], parse_time(item.get("at")), item.get("detail", ""))
             for item in status.get("proofs") or ()
         ),

@@ -131,8 +131,10 @@ def format_plan_flags(choice: RecoveryChoice, chosen: Candidate) -> str:
     The restore point is specified explicitly, because a newer snapshot may exist by the time the flags are used.
     """
     options = choice.options
-    is_restore = chosen.way is RecoveryMethod.RESTORE
-    source_flags = format_restore_point_flags(options.selector, chosen.target, chosen.moment) if is_restore else ""
+    is_restore = chosen.method is RecoveryMethod.RESTORE
+    source_flags = (
+        format_restore_point_flags(options.selector, chosen.target, chosen.restore_point) if is_restore else ""
+    )
     words = source_flags.split()
     if (
         not source_flags

@@ -7,12 +7,12 @@ from dataclasses import replace
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import STATUS_STYLES, Page, hint_block, table
 from etcd_dr.cli.recovery.pages import workloads_page
-from etcd_dr.cli.snapshots.rebuild_status import rebuild_headline, rebuild_reasons
+from etcd_dr.cli.snapshots.reprovision_status import reprovision_headline, reprovision_reasons
 from etcd_dr.documents.kit import CheckDocument, CheckResult
-from etcd_dr.documents.rebuild import RebuildStatusDocument
 from etcd_dr.documents.recovery import RestoreDryRunDocument
+from etcd_dr.documents.reprovision import ReprovisionStatusDocument
 from etcd_dr.domain.findings import Finding, worst_severity
-from etcd_dr.domain.readiness.rebuild import RebuildStatus, evaluate_rebuild, without_usable_snapshot
+from etcd_dr.domain.readiness.reprovision import ReprovisionStatus, evaluate_reprovision, without_usable_snapshot
 from etcd_dr.hints import hint, problem_advice, problem_summary
 from etcd_dr.workflows.readiness.settings import remote_stores
 from etcd_dr.workflows.recovery.restore import RestoreChecks
@@ -28,22 +28,22 @@ _VERDICTS = {
 def print_dry_run(invocation: Invocation, session: RecoverySession, result: RestoreChecks, *, verbose: bool) -> int:
     """Print the checks, and return the exit status."""
     checks = [_format_check(check, invocation) for check in result.checks]
-    rebuild = _evaluate_rebuild(session, result)
+    reprovision = _evaluate_reprovision(session, result)
     document = RestoreDryRunDocument(
         cluster=session.cluster,
         result=CheckResult.worst_of(checks),
         checks=list(map(CheckDocument.of, checks)),
-        rebuild=RebuildStatusDocument.of(rebuild),
+        reprovision=ReprovisionStatusDocument.of(reprovision),
         workloads=result.workloads,
     )
     invocation.print_result(
-        document, _page(invocation, document, rebuild if result.verified is not None else None, verbose=verbose)
+        document, _page(invocation, document, reprovision if result.verified is not None else None, verbose=verbose)
     )
     return worst_severity(checks).exit_status
 
 
 def _page(
-    invocation: Invocation, report: RestoreDryRunDocument, rebuild: RebuildStatus | None, *, verbose: bool
+    invocation: Invocation, report: RestoreDryRunDocument, reprovision: ReprovisionStatus | None, *, verbose: bool
 ) -> Page:
     rows = [(check.name, (check.result.value, STATUS_STYLES[check.result]), check.detail) for check in report.checks]
     yield table(("CHECK", "RESULT", "DETAIL"), rows)
@@ -54,17 +54,17 @@ def _page(
             yield ["", hint_block(check.next_step, label=f"next ({check.name}): ")]
     if report.workloads is not None:
         yield workloads_page(report.workloads, verbose=verbose)
-    if rebuild is not None:
+    if reprovision is not None:
         yield ""
-        yield from rebuild_headline(rebuild)
-        yield from rebuild_reasons(invocation, rebuild)
+        yield from reprovision_headline(reprovision)
+        yield from reprovision_reasons(invocation, reprovision)
     yield ["", (f"{_VERDICTS[report.result]} The cluster was not changed.", STATUS_STYLES[report.result])]
 
 
-def _evaluate_rebuild(session: RecoverySession, result: RestoreChecks) -> RebuildStatus:
+def _evaluate_reprovision(session: RecoverySession, result: RestoreChecks) -> ReprovisionStatus:
     if result.verified is None:
         return without_usable_snapshot(is_certain=False)
-    return evaluate_rebuild(result.verified, result.snapshots, remote_stores=remote_stores(session.target))
+    return evaluate_reprovision(result.verified, result.snapshots, remote_stores=remote_stores(session.target))
 
 
 def _format_check(check: Finding, invocation: Invocation) -> Finding:

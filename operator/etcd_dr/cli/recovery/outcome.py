@@ -63,7 +63,7 @@ def _outcome_document(
     return RecoveryOutcomeDocument(
         recovery_id=outcome.plan.recovery_id,
         cluster=outcome.plan.cluster,
-        way=outcome.plan.method,
+        method=outcome.plan.method,
         state=outcome.state,
         plan_digest=str(outcome.plan.digest),
         warnings=outcome.warnings,

@@ -330,7 +330,7 @@ def candidate_page(
         already_shown = {*already_shown, *candidate.reasons}
     impossible: dict[str, list[Candidate]] = {}
     for candidate in candidates:
-        is_redundant = candidate.way is RecoveryMethod.NOTHING and any(
+        is_redundant = candidate.method is RecoveryMethod.NOTHING and any(
             sentence and sentence in candidate.obstacle for sentence in already_shown
         )
         if not candidate.is_possible and not is_redundant:
@@ -348,16 +348,16 @@ def candidate_page(
 
 def _method_names(candidates: Sequence[Candidate]) -> str:
     names = []
-    for method in dict.fromkeys(candidate.way for candidate in candidates):
+    for method in dict.fromkeys(candidate.method for candidate in candidates):
         targets = ", ".join(
-            _target_label(candidate) for candidate in candidates if candidate.way is method and candidate.target
+            _target_label(candidate) for candidate in candidates if candidate.method is method and candidate.target
         )
         names.append(f"{METHOD_LABELS[method]} ({targets})" if targets else METHOD_LABELS[method])
     return ", ".join(names)
 
 
 def _target_label(candidate: Candidate) -> str:
-    if candidate.way is RecoveryMethod.REPAIR and candidate.target in tuple(Cause):
+    if candidate.method is RecoveryMethod.REPAIR and candidate.target in tuple(Cause):
         return cause_label(Cause(candidate.target))
     return candidate.target.replace(",", ", ")
 
@@ -415,10 +415,10 @@ def merge_similar(sentences: Iterable[str], *, placeholder: str = "") -> Iterato
 
 
 def method_title(candidate: Candidate) -> str:
-    if candidate.moment is not None:
-        return f"restore the cluster to {format_timestamp(candidate.moment.at)}"
-    if candidate.way in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE) and candidate.target:
-        return f"{METHOD_LABELS[candidate.way]} ({candidate.target})"
+    if candidate.restore_point is not None:
+        return f"restore the cluster to {format_timestamp(candidate.restore_point.at)}"
+    if candidate.method in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE) and candidate.target:
+        return f"{METHOD_LABELS[candidate.method]} ({candidate.target})"
     return candidate.summary
 
 
@@ -524,7 +524,7 @@ def _discarded_writes_notes(plan: Plan, *, is_preview: bool) -> Iterator[str]:
 
 def _source_rows(plan: Plan) -> Iterator[tuple[str, str]]:
     if plan.source is not None:
-        log_suffix = " and the change log" if plan.chosen.moment is not None else ""
+        log_suffix = " and the change log" if plan.chosen.restore_point is not None else ""
         revision = f"{log_suffix}, revision {plan.source.revision}" if plan.source.revision is not None else log_suffix
         signed = f", signed by {plan.source.signed_by}" if plan.source.signed_by else ""
         yield (

@@ -138,7 +138,6 @@ plan_options = collect_options(
     RecoveryPlanOptions,
     click.option(
         "--method",
-        "way",
         type=_MethodChoice(),
         metavar="METHOD",
         show_default="the least destructive method",
@@ -199,7 +198,9 @@ class RestoreOptions:
     def plan_flags(self) -> RecoveryPlanOptions:
         """Return the options with which `recover plan` creates the same plan."""
         shared = {field.name for field in fields(RecoveryPlanOptions)} & vars(self).keys()
-        return RecoveryPlanOptions(way=RecoveryMethod.RESTORE.value, **{name: getattr(self, name) for name in shared})
+        return RecoveryPlanOptions(
+            method=RecoveryMethod.RESTORE.value, **{name: getattr(self, name) for name in shared}
+        )
 
     def format_args(self) -> str:
         """Return the arguments of the restore itself, which do not include `--dry-run`."""

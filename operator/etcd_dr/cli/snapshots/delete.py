@@ -134,7 +134,7 @@ def delete(invocation: Invocation, options: SnapshotDeleteOptions) -> None:
         if snapshot is not catalog.newest_verified and snapshot.summary.id in snapshots_with_needed_files(
             catalog.snapshots, kept=catalog.snapshots
         ):
-            invocation.warn("this snapshot has the newest copy of control-plane files that a rebuild needs")
+            invocation.warn("this snapshot has the newest copy of control-plane files that reprovisioning needs")
         if not options.dry_run:
             age = format_time_ago(snapshot.taken_at, now=now)
             description = f"Snapshot {snapshot.id} (taken {age}, revision {snapshot.summary.revision})"
@@ -146,7 +146,7 @@ def delete(invocation: Invocation, options: SnapshotDeleteOptions) -> None:
         snapshot=SnapshotDocument.of(snapshot),
         freed_bytes=freed_bytes,
         dry_run=options.dry_run,
-        moments_lost=tuple(TimeRangeDocument(since=since, until=until) for since, until in lost_ranges),
+        restore_points_lost=tuple(TimeRangeDocument(since=since, until=until) for since, until in lost_ranges),
         other_stores=_other_store_documents(others, snapshot.id),
     )
     text = _describe_deletion(archive, snapshot.id, freed_bytes, dry_run=options.dry_run)

@@ -15,16 +15,16 @@ from etcd_dr.cli.parameters import trust_unsigned_option
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.snapshots.formatting import key_file_warning_page, result_cell
 from etcd_dr.cli.snapshots.parameters import RestorePointOptions, restore_point_options
-from etcd_dr.cli.snapshots.rebuild_status import rebuild_headline, rebuild_reasons
+from etcd_dr.cli.snapshots.reprovision_status import reprovision_headline, reprovision_reasons
 from etcd_dr.cli.snapshots.selection import default_selector, parse_choice, read_trusted_catalog, resolve_restore_point
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
-from etcd_dr.documents.rebuild import RebuildStatusDocument
 from etcd_dr.documents.records import EnvironmentDifferenceDocument, KeyFileCheckDocument, VerificationDocument
+from etcd_dr.documents.reprovision import ReprovisionStatusDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.documents.verification import DrillCheckDocument, DrillListDocument, DrillRunDocument, ListedDrillDocument
 from etcd_dr.domain.changes.selection import DrillRestorePoint
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
-from etcd_dr.domain.readiness.rebuild import RebuildStatus, evaluate_rebuild, without_usable_snapshot
+from etcd_dr.domain.readiness.reprovision import ReprovisionStatus, evaluate_reprovision, without_usable_snapshot
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import (
@@ -36,7 +36,7 @@ from etcd_dr.domain.snapshots.verification import (
 )
 from etcd_dr.domain.text import format_count, format_duration, format_timestamp
 from etcd_dr.domain.timestamps import format_rfc3339
-from etcd_dr.errors import Busy, ProofFailed
+from etcd_dr.errors import Busy, SnapshotVerificationFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.backups import backup_wiring
 from etcd_dr.wiring.recovery import find_differences
@@ -120,13 +120,13 @@ def run_drill(
         status = SLOWER_THAN_OBJECTIVE if record.meets_objective is False else 0
     elif outcome.verification.result is VerificationResult.FAILED:
         verdict = hint("NOT RESTORABLE. Choose another snapshot:", ShellCommand("etcd-dr snapshot list"))
-        status = ProofFailed.exit_status
+        status = SnapshotVerificationFailed.exit_status
     if outcome.failed_restore_point is not None:
-        status = ProofFailed.exit_status
+        status = SnapshotVerificationFailed.exit_status
     if outcome.is_restorable:
-        rebuild = evaluate_rebuild(outcome.snapshot, catalog.snapshots, remote_stores=remote_stores(target))
+        reprovision = evaluate_reprovision(outcome.snapshot, catalog.snapshots, remote_stores=remote_stores(target))
     else:
-        rebuild = without_usable_snapshot(is_certain=outcome.verification.result is VerificationResult.FAILED)
+        reprovision = without_usable_snapshot(is_certain=outcome.verification.result is VerificationResult.FAILED)
 
     def page() -> Page:
         snapshot = outcome.snapshot
@@ -139,39 +139,39 @@ def run_drill(
         yield ["", table(("PHASE", "SECONDS", ""), _phase_rows(record))]
         yield _describe_rto(record)
         yield hint_block(invocation.hints.complete(verdict), label="")
-        if record.moment is not None:
-            yield _describe_drilled_restore_point(record.moment)
+        if record.restore_point is not None:
+            yield _describe_drilled_restore_point(record.restore_point)
         for difference in difference_lines(differences):
             yield hint_block(invocation.hints.complete(difference), label="- ")
         manifests = (other.manifest for other in (snapshot, *reversed(catalog.snapshots)) if other.is_verified)
         yield from key_file_warning_page(invocation, outcome.key_files, others=manifests)
         if outcome.is_restorable:
-            yield from rebuild_headline(rebuild)
-            yield from rebuild_reasons(invocation, rebuild)
+            yield from reprovision_headline(reprovision)
+            yield from reprovision_reasons(invocation, reprovision)
         if outcome.store_error_message:
             yield (
                 f"failed to record the result in the store: {outcome.store_error_message}. Use --no-record to skip "
                 "this step"
             )
 
-    invocation.print_result(_drill_run_document(outcome, differences, rebuild), page())
+    invocation.print_result(_drill_run_document(outcome, differences, reprovision), page())
     return status
 
 
 def _drill_run_document(
-    outcome: DrillOutcome, differences: Iterable[EnvironmentDifference], rebuild: RebuildStatus
+    outcome: DrillOutcome, differences: Iterable[EnvironmentDifference], reprovision: ReprovisionStatus
 ) -> DrillRunDocument:
     return DrillRunDocument(
         snapshot=SnapshotDocument.of(outcome.snapshot),
         is_restorable=outcome.is_restorable,
         meets_objective=outcome.record.meets_objective,
         checks=tuple(map(DrillCheckDocument.of, outcome.checks)),
-        proof=VerificationDocument.of(outcome.verification),
+        verification=VerificationDocument.of(outcome.verification),
         not_recorded=outcome.store_error_message,
         duration_seconds=outcome.duration_seconds,
         key_files=tuple(map(KeyFileCheckDocument.of, outcome.key_files)),
         differences=tuple(map(EnvironmentDifferenceDocument.of, differences)),
-        rebuild=RebuildStatusDocument.of(rebuild),
+        reprovision=ReprovisionStatusDocument.of(reprovision),
     )
 
 

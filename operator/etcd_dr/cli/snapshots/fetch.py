@@ -36,13 +36,13 @@ from etcd_dr.documents.snapshot_commands import FetchedRestorePointDocument, Sna
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.domain.changes.change_log import RestorePoint
 from etcd_dr.domain.cluster import outgrows_default_quota
-from etcd_dr.domain.snapshots.companions import CompanionFile
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_size, format_timestamp
 from etcd_dr.errors import SnapshotNotFound, UsageError
 from etcd_dr.ports.files import FileSink, check_new_directory
 from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder
-from etcd_dr.workflows.companions import extract_companions, read_companions
+from etcd_dr.workflows.control_plane_files import extract_control_plane_files, read_control_plane_files
 from etcd_dr.workflows.snapshots.fetch import FetchedDatabase, fetch_database
 from etcd_dr.workflows.snapshots.restore_instructions import RestoreInstructions, restore_instructions
 
@@ -59,7 +59,7 @@ _NO_FILE_HINT = "No file was written. Run the same command again."
 @dataclass(frozen=True, kw_only=True)
 class SnapshotFetchOptions:
     to: str | None
-    companions: Path | None
+    control_plane_files: Path | None
     selection: RestorePointOptions
     raised: bool
     overwrite: bool
@@ -75,7 +75,6 @@ class SnapshotFetchOptions:
 )
 @click.option(
     "--control-plane-files",
-    "companions",
     type=PATH,
     metavar="DIRECTORY",
     help="Extract the control-plane files that are stored with the snapshot to this new directory.",
@@ -120,9 +119,9 @@ def fetch(invocation: Invocation, options: SnapshotFetchOptions) -> None:
       etcd-dr snapshot download --at 10m --to snapshot.db
 
       # Download only the control-plane files
-      etcd-dr snapshot download latest --control-plane-files ./companions
+      etcd-dr snapshot download latest --control-plane-files ./files
     """
-    if options.to is None and (options.companions is None or options.raised):
+    if options.to is None and (options.control_plane_files is None or options.raised):
         raise UsageError(
             "no destination was specified",
             next_step="Specify --to FILE, --control-plane-files DIRECTORY, or both. See "
@@ -145,17 +144,19 @@ def fetch(invocation: Invocation, options: SnapshotFetchOptions) -> None:
     ):
         catalog = read_trusted_catalog(access, options.trust_unsigned)
         restore_point = resolve_restore_point(invocation, access, catalog, selector)
-        companions = (
-            _fetch_companions(access, restore_point.snapshot, options.companions)
-            if options.companions is not None
+        control_plane_files = (
+            _fetch_control_plane_files(access, restore_point.snapshot, options.control_plane_files)
+            if options.control_plane_files is not None
             else ()
         )
         fetched = None
         extracted: Sequence[Path] = ()
         if options.to is not None:
             fetched = _fetch_database(invocation, access, restore_point, options, files=files, known=catalog.snapshots)
-        if options.companions is not None:
-            extracted = extract_companions(companions, options.companions.absolute(), sink=AtomicFileSink())
+        if options.control_plane_files is not None:
+            extracted = extract_control_plane_files(
+                control_plane_files, options.control_plane_files.absolute(), sink=AtomicFileSink()
+            )
     if is_piped and invocation.options.quiet and invocation.options.output is None:
         return
     snapshot = restore_point.snapshot
@@ -176,20 +177,20 @@ def _fetch_document(
     is_piped: bool,
 ) -> SnapshotFetchDocument:
     file = None
-    moment = None
+    restore_point = None
     if fetched is not None:
         file = "-" if is_piped else str(fetched.path)
         if (built := fetched.built) is not None:
-            moment = FetchedRestorePointDocument(at=built.at, revision=built.revision, changes=built.changes)
+            restore_point = FetchedRestorePointDocument(at=built.at, revision=built.revision, changes=built.changes)
     return SnapshotFetchDocument(
         snapshot=SnapshotDocument.of(snapshot),
         file=file,
         size_bytes=fetched.size_bytes if fetched is not None else None,
         digest=fetched.digest if fetched is not None else None,
-        companions=tuple(map(str, extracted)),
+        control_plane_files=tuple(map(str, extracted)),
         restore_command=restore.command if restore is not None else None,
         member_commands=restore.member_commands if restore is not None else {},
-        moment=moment,
+        restore_point=restore_point,
         raised_by=fetched.revision_bump if fetched is not None else 0,
     )
 
@@ -198,16 +199,19 @@ def _fetch_rows(
     result: SnapshotFetchDocument, fetched: FetchedDatabase | None, restore: RestoreInstructions | None
 ) -> Iterator[tuple[str, Cell]]:
     snapshot = result.snapshot
-    if result.moment is not None:
-        yield "point in time", f"{format_timestamp(result.moment.at)} (time of the last change)"
-        yield "built from", f"{snapshot.id} and {format_count(result.moment.changes, 'later change')}"
+    if result.restore_point is not None:
+        yield "point in time", f"{format_timestamp(result.restore_point.at)} (time of the last change)"
+        yield "built from", f"{snapshot.id} and {format_count(result.restore_point.changes, 'later change')}"
     else:
         yield "snapshot", snapshot.id
     revision = fetched.revision if fetched is not None else snapshot.revision
     yield "revision", f"{revision}, bumped by {result.raised_by}" if result.raised_by else revision
     if fetched is not None:
         yield "file", f"{'standard output' if result.file == '-' else result.file}, {format_size(fetched.size_bytes)}"
-        yield "checksum", f"{fetched.digest}{'' if result.moment or result.raised_by else ' (matches the manifest)'}"
+        yield (
+            "checksum",
+            f"{fetched.digest}{'' if result.restore_point or result.raised_by else ' (matches the manifest)'}",
+        )
     if restore is not None:
         for name, command in (restore.member_commands or {"": restore.command}).items():
             yield f"restore {name}".rstrip(), (command, "whole")
@@ -215,7 +219,7 @@ def _fetch_rows(
     built = fetched.built if fetched is not None else None
     if built is not None and outgrows_default_quota(built.size_bytes, snapshot_bytes=snapshot.database_bytes):
         yield "quota", _QUOTA_WARNING
-    yield from (("control-plane file", path) for path in result.companions)
+    yield from (("control-plane file", path) for path in result.control_plane_files)
 
 
 def _fetch_database(
@@ -301,8 +305,10 @@ class _StandardOutput:
             self._stream.buffer.flush()
 
 
-def _fetch_companions(access: ClusterAccess, snapshot: Snapshot, directory: Path) -> tuple[CompanionFile, ...]:
-    stored = snapshot.manifest.companions
+def _fetch_control_plane_files(
+    access: ClusterAccess, snapshot: Snapshot, directory: Path
+) -> tuple[ControlPlaneFile, ...]:
+    stored = snapshot.manifest.control_plane_files
     if stored is None:
         raise SnapshotNotFound(
             "the snapshot has no control-plane files, because none were configured when it was taken",
@@ -311,4 +317,4 @@ def _fetch_companions(access: ClusterAccess, snapshot: Snapshot, directory: Path
         )
     check_new_directory(directory.absolute())
     decoder = make_decoder(access.target.encryption, tools=access.target.tools)
-    return read_companions(access.archive, snapshot.id, stored, decoder=decoder)
+    return read_control_plane_files(access.archive, snapshot.id, stored, decoder=decoder)

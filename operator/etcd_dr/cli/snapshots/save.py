@@ -52,7 +52,7 @@ from etcd_dr.errors import (
     FileExists,
     FileUnreadable,
     ManifestInvalid,
-    ProofFailed,
+    SnapshotVerificationFailed,
     StoreError,
     StoreFull,
     UsageError,
@@ -274,7 +274,7 @@ def _save_snapshot(
     return _SaveResult(
         _save_document(outcome, url),
         _result_page(invocation, outcome.snapshot, rows, lines, outcome.warnings),
-        ProofFailed.exit_status if outcome.failed_verifications else 0,
+        SnapshotVerificationFailed.exit_status if outcome.failed_verifications else 0,
     )
 
 
@@ -295,7 +295,7 @@ def _save_document(outcome: SnapshotOutcome, url: str) -> SnapshotSaveDocument:
     return SnapshotSaveDocument(
         snapshot=SnapshotDocument.of(outcome.snapshot),
         url=url,
-        proofs=tuple(map(VerificationDocument.of, outcome.snapshot.verifications)),
+        verifications=tuple(map(VerificationDocument.of, outcome.snapshot.verifications)),
         warnings=outcome.warnings,
         failed_attempts=failed_attempts,
         phases=phases,
@@ -331,7 +331,7 @@ def _save_disaster_copy(
         snapshot=SnapshotDocument.of(outcome.snapshot),
         url=url,
         is_new=outcome.is_new,
-        proofs=tuple(map(VerificationDocument.of, outcome.snapshot.verifications)),
+        verifications=tuple(map(VerificationDocument.of, outcome.snapshot.verifications)),
         warnings=outcome.warnings,
         copies=tuple(map(DatabaseCopyDocument.of, best.copies)),
     )

@@ -40,7 +40,7 @@ from etcd_dr.domain.health.membership import membership_advice
 from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.manifest import CompanionsFacts, Manifest
+from etcd_dr.domain.snapshots.manifest import ControlPlaneFilesFacts, Manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_duration, format_size, format_timestamp
 from etcd_dr.domain.usage import usage_details_hint
@@ -125,9 +125,11 @@ def show(invocation: Invocation, *, selection: RestorePointOptions) -> None:
         if usage_hint := usage_details_hint(usage, revision=manifest.database.revision):
             yield hint_block(invocation.hints.complete(usage_hint), label="")
         yield ""
-        if manifest.companions is not None:
+        if manifest.control_plane_files is not None:
             yield table(
-                ("CONTROL-PLANE FILE", "SIZE", "MODE", ""), _companion_rows(manifest.companions), right=("SIZE",)
+                ("CONTROL-PLANE FILE", "SIZE", "MODE", ""),
+                _control_plane_file_rows(manifest.control_plane_files),
+                right=("SIZE",),
             )
             yield ""
         yield from key_file_warning_page(invocation, manifest.key_files)
@@ -153,10 +155,10 @@ def show(invocation: Invocation, *, selection: RestorePointOptions) -> None:
         **dict(ListedSnapshotDocument.with_caution(snapshot, caution)),
         data_url=url,
         manifest=ManifestDocument.of(manifest),
-        proofs=tuple(map(VerificationDocument.of, snapshot.verifications)),
+        verifications=tuple(map(VerificationDocument.of, snapshot.verifications)),
         pin=PinDocument.of(snapshot.pin) if snapshot.pin is not None else None,
         needed_keys=tuple(map(NeededKeyDocument.of, needed)),
-        moment=_restore_point_document(restore_point),
+        restore_point=_restore_point_document(restore_point),
         usage=UsageTableDocument.of(usage) if usage is not None else None,
     )
     invocation.print_result(document, page())
@@ -208,8 +210,8 @@ def _snapshot_rows(snapshot: Snapshot, now: datetime) -> Iterator[tuple[str, Cel
     yield "file checksum", str(manifest.plain_digest)
     yield "stored checksum", str(manifest.stored_digest)
     yield "encoding", _describe_encoding(manifest)
-    if manifest.companions is not None:
-        yield "control-plane files", _describe_companions(manifest.companions)
+    if manifest.control_plane_files is not None:
+        yield "control-plane files", _describe_control_plane_files(manifest.control_plane_files)
     if database.alarms:
         yield "alarms", ", ".join(database.alarms)
     if manifest.labels:
@@ -260,21 +262,21 @@ def _member_table(manifest: Manifest) -> Table:
     return table(("MEMBER", "ID", "PEER URLS", "CLIENT URLS"), rows)
 
 
-def _companion_rows(companions: CompanionsFacts) -> Iterator[tuple[Cell, ...]]:
-    for entry in companions.files:
+def _control_plane_file_rows(control_plane_files: ControlPlaneFilesFacts) -> Iterator[tuple[Cell, ...]]:
+    for entry in control_plane_files.files:
         yield entry.name, format_size(entry.size_bytes), f"{entry.mode:04o}", ""
-    for missing in companions.missing:
+    for missing in control_plane_files.missing:
         yield missing.name, "", "", (f"missing: {missing.reason}", "doubtful")
 
 
-def _describe_companions(companions: CompanionsFacts) -> str:
+def _describe_control_plane_files(control_plane_files: ControlPlaneFilesFacts) -> str:
     total = (
-        f"{format_count(len(companions.files), 'file')} "
-        f"({format_size(sum(entry.size_bytes for entry in companions.files))})"
+        f"{format_count(len(control_plane_files.files), 'file')} "
+        f"({format_size(sum(entry.size_bytes for entry in control_plane_files.files))})"
     )
-    missing = f", {len(companions.missing)} missing" if companions.missing else ""
-    encryption = "" if companions.is_encrypted else ", unencrypted"
-    return f"{total}{missing}, {format_size(companions.stored_size_bytes)} stored{encryption}"
+    missing = f", {len(control_plane_files.missing)} missing" if control_plane_files.missing else ""
+    encryption = "" if control_plane_files.is_encrypted else ", unencrypted"
+    return f"{total}{missing}, {format_size(control_plane_files.stored_size_bytes)} stored{encryption}"
 
 
 def _database_warnings_page(invocation: Invocation, manifest: Manifest) -> Page:

@@ -36,7 +36,7 @@ from etcd_dr.domain.snapshots.catalog import RemovedSnapshot
 from etcd_dr.domain.snapshots.selection import parse_selector
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, singular_or_plural
-from etcd_dr.errors import Failure, ProofFailed, StoreError, UsageError
+from etcd_dr.errors import Failure, SnapshotVerificationFailed, StoreError, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.copies.sync import StoreSync, distribute
@@ -141,7 +141,7 @@ def sign(invocation: Invocation, *, snapshot_ids: tuple[str, ...], everything: b
     invocation.print_result(
         document, [*map(_describe_signed, signed_before), _format_summary(document), copies_page(syncs)]
     )
-    return ProofFailed.exit_status if len(intact) < len(examined) else 0
+    return SnapshotVerificationFailed.exit_status if len(intact) < len(examined) else 0
 
 
 def _copy_signatures(invocation: Invocation, access: ClusterAccess, *, everything: bool) -> list[StoreSync]:
@@ -208,7 +208,7 @@ def _result_document(examined: SigningCandidate, signature: SignatureCheck | Non
         snapshot=SnapshotDocument.of(replace(examined.snapshot, signature=signature or examined.snapshot.signature)),
         is_signed=signature is not None,
         problem=examined.problem or None,
-        proofs=tuple(map(VerificationDocument.of, outcome.verifications)) if outcome is not None else (),
+        verifications=tuple(map(VerificationDocument.of, outcome.verifications)) if outcome is not None else (),
         not_made=skipped_verification_documents(outcome) if outcome is not None else (),
     )
 

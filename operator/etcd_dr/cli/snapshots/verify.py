@@ -43,7 +43,7 @@ from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.selection import Latest, describe_skipped
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
-from etcd_dr.errors import MemberUnreachable, ProofFailed, SnapshotNotFound, UsageError
+from etcd_dr.errors import MemberUnreachable, SnapshotNotFound, SnapshotVerificationFailed, UsageError
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.copies.verify import MultiStoreVerifier, StoreVerification
@@ -169,7 +169,7 @@ def verify(invocation: Invocation, options: SnapshotVerifyOptions) -> int:
             invocation.print_result(catalog_document(catalog, outcomes), catalog_page(invocation, catalog, outcomes))
             status = verification_status(outcomes, must_reach=options.level is not None)
             if options.everything and catalog.unreadable:
-                status = ProofFailed.exit_status
+                status = SnapshotVerificationFailed.exit_status
     if options.everything and (skipped := describe_skipped(catalog, after=snapshots[-1])):
         invocation.warn_about_selection(invocation.hints.complete(skipped))
     if status == 0 and isinstance(selector, Latest):
@@ -238,4 +238,4 @@ def _reject_repair(options: SnapshotVerifyOptions, reason: str, next_step: str) 
 
 def _report_inspection(invocation: Invocation, inspected: InspectedFile) -> int:
     print_file_status(invocation, inspected)
-    return 0 if inspected.examination.is_intact else ProofFailed.exit_status
+    return 0 if inspected.examination.is_intact else SnapshotVerificationFailed.exit_status

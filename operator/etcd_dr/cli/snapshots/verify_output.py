@@ -24,7 +24,7 @@ from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.domain.text import format_count, format_duration
-from etcd_dr.errors import Busy, Failure, ProofFailed, SnapshotNotFound
+from etcd_dr.errors import Busy, Failure, SnapshotNotFound, SnapshotVerificationFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.copies.verify import StoreVerification
 from etcd_dr.workflows.snapshots.verify import VerifyOutcome
@@ -36,8 +36,11 @@ def verification_status(outcomes: Sequence[VerifyOutcome], *, must_reach: bool) 
     Otherwise, it is the status of the first error that prevented a check. A missing identity and an incomplete
     comparison with the members count as errors only if `must_reach` is set.
     """
-    if any(outcome.is_damaged or outcome.has_damaged_companions or outcome.has_wrong_changes for outcome in outcomes):
-        return ProofFailed.exit_status
+    if any(
+        outcome.is_damaged or outcome.has_damaged_control_plane_files or outcome.has_wrong_changes
+        for outcome in outcomes
+    ):
+        return SnapshotVerificationFailed.exit_status
     if obstacles := _obstacles(outcomes):
         return exit_status_for_code(obstacles[0].code)
     if not must_reach:
@@ -52,7 +55,7 @@ def verification_status(outcomes: Sequence[VerifyOutcome], *, must_reach: bool) 
 
 def stores_status(stores: Sequence[StoreVerification], *, must_reach: bool) -> int:
     if any(store.has_damage or store.repair_problems for store in stores):
-        return ProofFailed.exit_status
+        return SnapshotVerificationFailed.exit_status
     outcomes = [outcome for store in stores for outcome in store.outcomes.values()]
     failures = [store.failure for store in stores if store.failure is not None]
     status = verification_status(outcomes, must_reach=must_reach) or failure_status(failures)
@@ -84,10 +87,10 @@ def _outcome_document(outcome: VerifyOutcome) -> VerifiedSnapshotDocument:
     return VerifiedSnapshotDocument(
         snapshot=SnapshotDocument.of(outcome.snapshot),
         is_damaged=outcome.is_damaged,
-        proofs=tuple(map(VerificationDocument.of, outcome.verifications)),
+        verifications=tuple(map(VerificationDocument.of, outcome.verifications)),
         not_made=skipped_verification_documents(outcome),
         not_recorded=outcome.store_error_message,
-        companions=outcome.companions.result if outcome.companions is not None else None,
+        control_plane_files=outcome.control_plane_files.result if outcome.control_plane_files is not None else None,
         duration_seconds=outcome.duration_seconds,
         key_files=tuple(map(KeyFileCheckDocument.of, outcome.key_files)),
         changes=changes,
@@ -133,8 +136,8 @@ def _verification_page(invocation: Invocation, outcomes: Sequence[VerifyOutcome]
 def verification_rows(outcome: VerifyOutcome) -> Iterator[tuple[Cell, ...]]:
     for verification in outcome.verifications:
         yield verification.level.value, result_cell(verification.result), verification.detail
-    if outcome.companions is not None:
-        yield "control-plane files", result_cell(outcome.companions.result), outcome.companions.detail
+    if outcome.control_plane_files is not None:
+        yield "control-plane files", result_cell(outcome.control_plane_files.result), outcome.control_plane_files.detail
     if outcome.changes is not None:
         yield "change log", result_cell(outcome.changes.result), outcome.changes.detail
     for skipped in outcome.skipped:
@@ -148,8 +151,8 @@ def _summary_row(outcome: VerifyOutcome) -> tuple[Cell, ...]:
     )
     if failed is not None:
         return str(outcome.snapshot.id), ("DAMAGED", "bad"), f"{failed.level.value}: {failed.detail}"
-    if outcome.has_damaged_companions and outcome.companions is not None:
-        return str(outcome.snapshot.id), ("CONTROL-PLANE FILES DAMAGED", "bad"), outcome.companions.detail
+    if outcome.has_damaged_control_plane_files and outcome.control_plane_files is not None:
+        return str(outcome.snapshot.id), ("CONTROL-PLANE FILES DAMAGED", "bad"), outcome.control_plane_files.detail
     if outcome.has_wrong_changes and outcome.changes is not None:
         return str(outcome.snapshot.id), ("CHANGE LOG INVALID", "bad"), outcome.changes.detail
     if outcome.obstacle is not None:
@@ -180,7 +183,7 @@ def stores_document(stores: Sequence[StoreVerification], snapshots: Sequence[Sna
 
 
 def _severity(outcome: VerifyOutcome) -> tuple[bool, bool, bool]:
-    return outcome.is_damaged, outcome.has_damaged_companions, outcome.obstacle is not None
+    return outcome.is_damaged, outcome.has_damaged_control_plane_files, outcome.obstacle is not None
 
 
 def _store_document(store: StoreVerification) -> StoreVerifyDocument:

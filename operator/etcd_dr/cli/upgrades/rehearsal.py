@@ -23,7 +23,7 @@ from etcd_dr.documents.rehearsal import UpgradeRehearsalDocument
 from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.releases import parse_upgrade_target
 from etcd_dr.domain.upgrades.rehearsal import UpgradeRehearsal
-from etcd_dr.errors import ProofFailed
+from etcd_dr.errors import SnapshotVerificationFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.members import make_scratch
 from etcd_dr.wiring.rehearsal import rehearsal_ports
@@ -91,7 +91,7 @@ def rehearse(invocation: Invocation, *, to: str, member: str | None, from_: str 
                 deadline=timeout.total_seconds(),
             )
     invocation.print_result(UpgradeRehearsalDocument.of(rehearsal), _rehearsal_page(invocation, rehearsal, to=to))
-    return 0 if rehearsal.passed else ProofFailed.exit_status
+    return 0 if rehearsal.passed else SnapshotVerificationFailed.exit_status
 
 
 def _rehearsal_page(invocation: Invocation, rehearsal: UpgradeRehearsal, *, to: str) -> Page:

@@ -154,7 +154,7 @@ def _storage_rank(instance: Snapshot) -> tuple[bool, ...]:
         not _storage_damage(instance),
         _read_back_result(instance) is VerificationResult.PASSED,
         instance.read_failure is None,
-        instance.companions_failure is None,
+        instance.control_plane_files_failure is None,
     )
 
 
@@ -186,4 +186,4 @@ class _ExtendedRecords:
 
     def load(self) -> SnapshotRecords:
         results = (*self.base.verifications, self.other.newest_verifications[self.level])
-        return SnapshotRecords(manifest=self.base.manifest, proofs=tuple(sorted(results, key=attrgetter("at"))))
+        return SnapshotRecords(manifest=self.base.manifest, verifications=tuple(sorted(results, key=attrgetter("at"))))

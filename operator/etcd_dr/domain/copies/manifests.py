@@ -32,7 +32,7 @@ def manifest_explains_damage(snapshot: Snapshot, *, correct: Manifest) -> bool:
 
 def _contradicts_results(snapshot: Snapshot) -> bool:
     results = list(snapshot.verifications)
-    for embedded in snapshot.manifest.proofs_at_commit.values():
+    for embedded in snapshot.manifest.verifications_at_commit.values():
         with suppress(ValueError):
             results.append(Verification.model_validate(embedded))
     return any(result.passed and not result.matches(snapshot.manifest) for result in results)

@@ -159,7 +159,7 @@ FAULTS: Mapping[Cause, Fault] = {
             ShellCommand("etcd-dr restore"),
         ),
         evidence="the address of {node} has changed. The registered peer URL is {known}, but etcd is configured "
-        "with {own}. Restore the previous address. Alternatively, if the cluster has quorum, {way_out}",
+        "with {own}. Restore the previous address. Alternatively, if the cluster has quorum, {remedy}",
     ),
     Cause.NO_SPACE: Fault(
         codes=(

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 
 from etcd_dr.domain.kubeadm.etcd_service import UNIT_FILE
 from etcd_dr.domain.kubeadm.kubelet_settings import KUBELET_FILES
-from etcd_dr.domain.kubeadm.reprovision_files import select_rebuild_files
+from etcd_dr.domain.kubeadm.reprovision_files import select_reprovision_files
 from etcd_dr.domain.snapshots.backup_rules import BackupRules
-from etcd_dr.domain.snapshots.companions import CompanionFile
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
 from etcd_dr.domain.snapshots.static_pod_files import is_below
 
-# The files needed to rebuild a kubeadm control-plane node (kubeadm's constants.go). A missing file is not an error,
+# The files needed to reprovision a kubeadm control-plane node (kubeadm's constants.go). A missing file is not an error,
 # because not every kubeadm setup creates all of them.
 KUBEADM_FILES = (
     *(f"/etc/kubernetes/manifests/{n}.yaml" for n in ("etcd", "kube-apiserver", "kube-controller-manager")),
@@ -42,8 +42,8 @@ class KubeadmBackupRules(BackupRules):
     def is_service_override(self, path: str) -> bool:
         return path in KUBELET_FILES or is_below(path, f"{UNIT_FILE}.d")
 
-    def api_server_certificate(self, files: Sequence[CompanionFile]) -> str:
-        return f"{select_rebuild_files(files).certificates_directory}/apiserver.crt"
+    def api_server_certificate(self, files: Sequence[ControlPlaneFile]) -> str:
+        return f"{select_reprovision_files(files).certificates_directory}/apiserver.crt"
 
 
 IMPLEMENTATION = KubeadmBackupRules()

@@ -22,7 +22,7 @@ from etcd_dr.domain.kubeadm.machine_plan import check_machines, delete_lost_node
 from etcd_dr.domain.kubeadm.steps import UpdateEndpoint
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import MemberAssessment
-from etcd_dr.domain.recovery.candidate import Candidate, MissingCompanions
+from etcd_dr.domain.recovery.candidate import Candidate, MissingControlPlaneFiles
 from etcd_dr.domain.recovery.kubernetes_layout import separate_writers
 from etcd_dr.domain.recovery.new_machines import lost_members
 from etcd_dr.domain.recovery.plan import api_server_nodes
@@ -49,7 +49,9 @@ def plan_start_or_repair(plan: StepList, candidate: Candidate) -> None:
     verify_kubernetes(plan, api_server_nodes(assessment, [*(member.node for member in serving), *separate]))
 
 
-def plan_replacement(plan: StepList, candidate: Candidate, lost_files: MissingCompanions, *, endpoint: str) -> None:
+def plan_replacement(
+    plan: StepList, candidate: Candidate, lost_files: MissingControlPlaneFiles, *, endpoint: str
+) -> None:
     assessment = plan.assessment
     replacement = ReplacementSteps(plan, candidate)
     replacement.add_preflight()
@@ -63,7 +65,7 @@ def plan_replacement(plan: StepList, candidate: Candidate, lost_files: MissingCo
         _replace_members(plan, replacement, lost_files)
 
 
-def _replace_members(plan: StepList, replacement: ReplacementSteps, lost_files: MissingCompanions) -> None:
+def _replace_members(plan: StepList, replacement: ReplacementSteps, lost_files: MissingControlPlaneFiles) -> None:
     assessment = plan.assessment
     members = replacement.members
     # If etcd is not a static pod, it starts without the kubelet, so the API server on its node can keep serving.

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 from etcd_dr.domain.kubeadm.copied_files import find_mount_points
-from etcd_dr.domain.kubeadm.reprovision_files import API_SERVER_MANIFEST, RebuildFiles
+from etcd_dr.domain.kubeadm.reprovision_files import API_SERVER_MANIFEST, ReprovisionFiles
 from etcd_dr.domain.nodes.kms import TRIAL_DIRECTORY, TRIAL_NAMESPACE, KmsProvider, PluginPod
 from etcd_dr.domain.nodes.pod_spec import PodSpec
 from etcd_dr.domain.snapshots.static_pod_files import StaticPod, find_references, is_below, parse_static_pod
@@ -19,7 +19,7 @@ _SIDECAR_VOLUME = {"hostPath": {"path": f"{TRIAL_DIRECTORY}/shared"}}
 """Replaces the emptyDir volume that a sidecar shares with the API server, so that its socket can be reached."""
 
 
-def locate_plugin(provider: KmsProvider, files: RebuildFiles) -> tuple[KmsProvider, PluginPod | None]:
+def locate_plugin(provider: KmsProvider, files: ReprovisionFiles) -> tuple[KmsProvider, PluginPod | None]:
     """Return the provider with the socket's path on the node. Without a pod, the machine must run the plugin."""
     specs = [pod.spec for file in files.other_manifests.values() if (pod := PodSpec.parse(file.body))]
     api_file = files.kubeadm_manifests.get(API_SERVER_MANIFEST)

@@ -16,7 +16,7 @@ from etcd_dr.domain.kubeadm.steps import (
     VerifyKubernetes,
 )
 from etcd_dr.domain.recovery.assessment import Assessment
-from etcd_dr.domain.recovery.candidate import MissingCompanions
+from etcd_dr.domain.recovery.candidate import MissingControlPlaneFiles
 from etcd_dr.domain.recovery.step_list import StepList
 from etcd_dr.domain.recovery.steps import ManualStep
 
@@ -67,7 +67,7 @@ def await_nodes(plan: StepList, nodes: Sequence[str]) -> None:
         plan.add(AwaitNodes, nodes=nodes, deadline_seconds=_KUBERNETES_TIMEOUT_SECONDS)
 
 
-def renew_kubelet_certificates(plan: StepList, nodes: Sequence[str], files: MissingCompanions) -> None:
+def renew_kubelet_certificates(plan: StepList, nodes: Sequence[str], files: MissingControlPlaneFiles) -> None:
     """Add a manual step for each node whose kubelet gets its kubeconfig from the snapshot."""
     for node in nodes:
         if KUBELET_KUBECONFIG in files.replaced.get(node, ()):

@@ -10,12 +10,12 @@ import re
 from collections.abc import Iterable, Sequence
 
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.kubeadm import reprovision_check as rebuild_check
-from etcd_dr.domain.kubeadm.reprovision_files import RebuildFiles
+from etcd_dr.domain.kubeadm import reprovision_check
+from etcd_dr.domain.kubeadm.reprovision_files import ReprovisionFiles
 from etcd_dr.domain.kubeadm.settings import KubeadmSettings, endpoint_host
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.nodes.node_objects import NodeObject, find_node, find_old_nodes
-from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
+from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.errors import NodeFault, RecoveryError
 
@@ -24,15 +24,15 @@ _IMAGE_VERSION = re.compile(rb"(?m)^\s*image: \S+:v?(\d+\.\d+\.\d+)")
 _IP_ADDRESS = re.compile(r"[\d.]+|.*:.*")
 _CHANGE_ENDPOINT = "start a new recovery with --control-plane-endpoint HOST"
 _SETTINGS_ADVICE: dict[str, str] = {
-    RebuildCode.EXTERNAL_ETCD: "Install etcd and its systemd unit on the new machines, and start a new recovery.",
-    RebuildCode.KEY_MISMATCH: "Restore another snapshot.",
-    RebuildCode.VERSION_CONFLICT: "If the cluster is running, correct kubernetesVersion or "
+    ReprovisionCode.EXTERNAL_ETCD: "Install etcd and its systemd unit on the new machines, and start a new recovery.",
+    ReprovisionCode.KEY_MISMATCH: "Restore another snapshot.",
+    ReprovisionCode.VERSION_CONFLICT: "If the cluster is running, correct kubernetesVersion or "
     "etcd.local.imageTag in the ConfigMap kube-system/kubeadm-config. Otherwise, restore an earlier snapshot.",
 }
 
 
-def check_settings(step: CheckMachines, settings: KubeadmSettings, files: RebuildFiles) -> None:
-    if problem := next(rebuild_check.check_settings(settings, files, etcd_version=step.etcd_version), None):
+def check_settings(step: CheckMachines, settings: KubeadmSettings, files: ReprovisionFiles) -> None:
+    if problem := next(reprovision_check.check_settings(settings, files, etcd_version=step.etcd_version), None):
         raise RecoveryError(problem.summary, next_step=_SETTINGS_ADVICE[problem.code])
 
 
@@ -95,7 +95,7 @@ def check_etcd_version(step: CheckMachines, machine: KubeadmMachine, etcd_manife
     image = _IMAGE_VERSION.search(etcd_manifest)
     new = EtcdVersion.parse(image[1].decode()) if image else None
     old = EtcdVersion.parse(step.etcd_version)
-    if new is not None and old is not None and not rebuild_check.can_use_data(new, old):
+    if new is not None and old is not None and not reprovision_check.can_use_data(new, old):
         raise NodeFault(
             f"kubeadm would install etcd {new}, which cannot use the data of etcd {old}",
             subject=machine.node,
@@ -107,7 +107,7 @@ def check_etcd_version(step: CheckMachines, machine: KubeadmMachine, etcd_manife
 def check_etcd_program(step: CheckMachines, machine: KubeadmMachine, program: str, version: str) -> None:
     new = EtcdVersion.parse(version)
     old = EtcdVersion.parse(step.etcd_version)
-    if new is None or (old is not None and not rebuild_check.can_use_data(new, old)):
+    if new is None or (old is not None and not reprovision_check.can_use_data(new, old)):
         problem = "is not installed" if new is None else f"is etcd {new}, which cannot use the data of etcd {old}"
         raise NodeFault(
             f"{program} {problem}",

@@ -52,7 +52,7 @@ def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
     stop_old_cluster(plan, spec)
     restart_kubelets(plan, api_nodes, why=KUBELET_BACKOFF_REASON)
     install_new_data(plan, spec)
-    renew_kubelet_certificates(plan, spec.membership.nodes, spec.missing_companions)
+    renew_kubelet_certificates(plan, spec.membership.nodes, spec.missing_files)
     _start_members(plan, spec.membership.nodes)
     verify_new_cluster(plan, spec)
     _start_kubernetes(plan, spec, api_nodes)

@@ -12,7 +12,13 @@ from etcd_dr.domain.kubeadm.new_cluster import plan_new_cluster
 from etcd_dr.domain.kubeadm.new_machines import JOIN_EFFECT, new_identity_warning
 from etcd_dr.domain.recovery.api_server_coverage import has_api_server, with_api_server_coverage
 from etcd_dr.domain.recovery.assessment import Assessment
-from etcd_dr.domain.recovery.candidate import Candidate, MissingCompanions, NodeEffect, Preconditions, RecoveryMethod
+from etcd_dr.domain.recovery.candidate import (
+    Candidate,
+    MissingControlPlaneFiles,
+    NodeEffect,
+    Preconditions,
+    RecoveryMethod,
+)
 from etcd_dr.domain.recovery.follow_up import FollowUpRules, delete_lost_nodes_task
 from etcd_dr.domain.recovery.new_cluster import NewClusterSpec, NewMembers, suggest_new_machines
 from etcd_dr.domain.recovery.new_cluster_rules import NewClusterRules
@@ -85,9 +91,9 @@ class KubeadmPlanning(PlanningRules):
         plan_new_cluster(plan, spec)
 
     def plan_existing_cluster(
-        self, plan: StepList, situation: RecoverySituation, candidate: Candidate, lost_files: MissingCompanions
+        self, plan: StepList, situation: RecoverySituation, candidate: Candidate, lost_files: MissingControlPlaneFiles
     ) -> None:
-        if candidate.way is RecoveryMethod.REPLACE:
+        if candidate.method is RecoveryMethod.REPLACE:
             plan_replacement(plan, candidate, lost_files, endpoint=situation.options.control_plane_endpoint)
         else:
             plan_start_or_repair(plan, candidate)
@@ -101,7 +107,7 @@ class KubeadmPlanning(PlanningRules):
 
 
 def _with_join_effects(candidate: Candidate, assessment: Assessment) -> Candidate:
-    if candidate.way is not RecoveryMethod.REPLACE:
+    if candidate.method is not RecoveryMethod.REPLACE:
         return candidate
     joins = {m.node: NodeEffect(node=m.node, effect=JOIN_EFFECT) for m in assessment.members if m.is_blank}
     effects = tuple(joins.get(effect.node, effect) for effect in candidate.effects)

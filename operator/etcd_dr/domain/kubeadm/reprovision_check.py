@@ -1,6 +1,6 @@
-"""The rules for a rebuild on blank kubeadm machines that need only a snapshot and its control-plane files.
+"""The rules for reprovisioning kubeadm machines that need only a snapshot and its control-plane files.
 
-Readiness and the restore both apply these rules, so readiness cannot promise a rebuild that the restore rejects. A rule
+Readiness and the restore both apply these rules, so readiness cannot promise a result that the restore rejects. A rule
 belongs in domain/kubeadm/machine_requirements.py only if it needs a machine or an option of the recovery.
 
 Public keys are compared instead of certificates, because a renewed CA certificate still verifies the old credentials.
@@ -12,20 +12,20 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.kubeadm.reprovision_files import API_SERVER_MANIFEST, RebuildFiles
+from etcd_dr.domain.kubeadm.reprovision_files import API_SERVER_MANIFEST, ReprovisionFiles
 from etcd_dr.domain.kubeadm.settings import SETTINGS_CONFIG_MAPS, KubeadmSettings
 from etcd_dr.domain.kubernetes_version import minor_release, sorted_versions
 from etcd_dr.domain.nodes.bundled_etcd import KUBEADM_RELEASES
-from etcd_dr.domain.nodes.expectations import RebuildProblem
+from etcd_dr.domain.nodes.expectations import ReprovisionProblem
 from etcd_dr.domain.nodes.keys import fingerprint_pem
 from etcd_dr.domain.nodes.kms import KMS_PREFIX
-from etcd_dr.domain.snapshots.companions import CompanionFile
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
 from etcd_dr.domain.snapshots.key_files import ENCRYPTED_PREFIXES
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
-from etcd_dr.domain.snapshots.rebuild_check import (
+from etcd_dr.domain.snapshots.reprovision_check import (
     CLUSTER_INFO,
     EXTENSION_AUTHENTICATION,
-    RebuildCode,
+    ReprovisionCode,
     check_key_file,
     check_kms,
     cluster_info_cas,
@@ -49,29 +49,29 @@ _MAX_LISTED_PATHS = 4
 
 def check_stored_settings(
     config_maps: Mapping[bytes, bytes],
-    files: RebuildFiles,
+    files: ReprovisionFiles,
     *,
     etcd_version: str,
     kubernetes_versions: Sequence[str] = (),
-) -> Iterator[RebuildProblem]:
+) -> Iterator[ReprovisionProblem]:
     """Check kubeadm's settings in a snapshot. `config_maps` holds the decrypted values of `SETTINGS_KEYS`."""
     if _needs_kms(config_maps, *SETTINGS_KEYS.values()):
         return
     suffixes = tuple(SETTINGS_KEYS.values())
     if any(key.endswith(suffixes) and value.startswith(ENCRYPTED_PREFIXES) for key, value in config_maps.items()):
         summary = "kubeadm's settings are encrypted at rest, and no stored EncryptionConfiguration decrypts them"
-        yield RebuildProblem(code=RebuildCode.SECRETS_UNREADABLE, summary=summary)
+        yield ReprovisionProblem(code=ReprovisionCode.SECRETS_UNREADABLE, summary=summary)
         return
     try:
         settings = KubeadmSettings.parse(
             {name: config_map_data(config_maps, suffix) for name, suffix in SETTINGS_KEYS.items()}
         )
     except RecoveryError as error:
-        yield RebuildProblem(code=RebuildCode.SETTINGS_UNREADABLE, summary=f"{error.message} ({error.subject})")
+        yield ReprovisionProblem(code=ReprovisionCode.SETTINGS_UNREADABLE, summary=f"{error.message} ({error.subject})")
     else:
         problems = list(check_settings(settings, files, etcd_version=etcd_version))
         yield from problems
-        if all(problem.code != RebuildCode.VERSION_CONFLICT for problem in problems):
+        if all(problem.code != ReprovisionCode.VERSION_CONFLICT for problem in problems):
             yield from _check_kubernetes_versions(settings, kubernetes_versions)
 
 
@@ -80,17 +80,19 @@ def _needs_kms(config_maps: Mapping[bytes, bytes], *suffixes: bytes) -> bool:
     return any(key.endswith(suffixes) and value.startswith(KMS_PREFIX) for key, value in config_maps.items())
 
 
-def _check_kubernetes_versions(settings: KubeadmSettings, running: Sequence[str]) -> Iterator[RebuildProblem]:
+def _check_kubernetes_versions(settings: KubeadmSettings, running: Sequence[str]) -> Iterator[ReprovisionProblem]:
     """Report mixed versions. In a disaster, a restore still tries such a snapshot if the version skew allows it."""
     if len(set(map(minor_release, sorted_versions((settings.kubernetes_version, *running))))) > 1:
-        yield RebuildProblem(
-            code=RebuildCode.VERSION_CONFLICT,
+        yield ReprovisionProblem(
+            code=ReprovisionCode.VERSION_CONFLICT,
             summary=f"the API servers run Kubernetes {' and '.join(running)}, but kubeadm would install "
             f"{settings.kubernetes_version} on all new machines",
         )
 
 
-def check_settings(settings: KubeadmSettings, files: RebuildFiles, *, etcd_version: str) -> Iterator[RebuildProblem]:
+def check_settings(
+    settings: KubeadmSettings, files: ReprovisionFiles, *, etcd_version: str
+) -> Iterator[ReprovisionProblem]:
     """Yield the reasons why kubeadm cannot set up any machine for data that `etcd_version` wrote."""
     if settings.external_etcd:
         yield from _check_etcd_service(files)
@@ -98,17 +100,17 @@ def check_settings(settings: KubeadmSettings, files: RebuildFiles, *, etcd_versi
     data_version = EtcdVersion.parse(etcd_version)
     installable = _installable_etcd_versions(settings)
     if data_version and installable and not any(can_use_data(version, data_version) for version in installable):
-        yield RebuildProblem(
-            code=RebuildCode.VERSION_CONFLICT,
+        yield ReprovisionProblem(
+            code=ReprovisionCode.VERSION_CONFLICT,
             summary=f"with the cluster's settings for Kubernetes {settings.kubernetes_version}, kubeadm would install "
             f"etcd {installable[-1].major}.{installable[-1].minor}, which cannot use the data of etcd {data_version}",
         )
 
 
-def _check_etcd_service(files: RebuildFiles) -> Iterator[RebuildProblem]:
+def _check_etcd_service(files: ReprovisionFiles) -> Iterator[ReprovisionProblem]:
     if files.etcd_service is None:
-        yield RebuildProblem(
-            code=RebuildCode.EXTERNAL_ETCD,
+        yield ReprovisionProblem(
+            code=ReprovisionCode.EXTERNAL_ETCD,
             summary=f"etcd-dr cannot set up the cluster's external etcd on blank machines: {files.etcd_obstacle}",
             is_unknown=True,  # The user may have another way to set up the machines.
         )
@@ -130,34 +132,34 @@ def _installable_etcd_versions(settings: KubeadmSettings) -> list[EtcdVersion]:
     return [version for tag in tags if (version := EtcdVersion.parse(tag))]
 
 
-def check_completeness(files: RebuildFiles) -> Iterator[RebuildProblem]:
+def check_completeness(files: ReprovisionFiles) -> Iterator[ReprovisionProblem]:
     external = tuple(path for path in files.missing_identity if path in files.external_keys)
     missing = tuple(path for path in files.missing_identity if path not in external)
     if missing:
         subject = _describe_missing(missing) if files.identity else "the CA keys and the service account key are"
-        yield RebuildProblem(
-            code=RebuildCode.IDENTITY_MISSING,
-            summary=f"{subject} not stored with the snapshot, so a rebuilt cluster would reject existing credentials, "
+        yield ReprovisionProblem(
+            code=ReprovisionCode.IDENTITY_MISSING,
+            summary=f"{subject} not stored with the snapshot, so a reprovisioned cluster would reject existing credentials, "
             "such as tokens, kubeconfigs and the certificates of workers",
             paths=missing,
         )
     if external:
-        yield RebuildProblem(
-            code=RebuildCode.EXTERNAL_CA,
+        yield ReprovisionProblem(
+            code=ReprovisionCode.EXTERNAL_CA,
             summary=f"the cluster uses an external CA, so {_describe_missing(external)} not stored, and etcd-dr "
             "cannot issue certificates for new machines",
             paths=external,
         )
     if files.missing_referenced:
-        yield RebuildProblem(
-            code=RebuildCode.FILE_MISSING,
+        yield ReprovisionProblem(
+            code=ReprovisionCode.FILE_MISSING,
             summary=f"{_describe_missing(files.missing_referenced)} needed by a static pod, but not stored with the "
             "snapshot",
             paths=files.missing_referenced,
         )
     if files.identity and API_SERVER_MANIFEST not in files.kubeadm_manifests:
-        yield RebuildProblem(
-            code=RebuildCode.MANIFESTS_MISSING,
+        yield ReprovisionProblem(
+            code=ReprovisionCode.MANIFESTS_MISSING,
             summary="the API server's manifest is not stored, so the files that it needs are unknown",
             paths=(API_SERVER_MANIFEST,),
             is_unknown=True,
@@ -169,15 +171,15 @@ def _describe_missing(paths: tuple[str, ...]) -> str:
     return f"{', '.join(paths[:_MAX_LISTED_PATHS])}{more} {singular_or_plural(len(paths), 'is', 'are')}"
 
 
-def check_key_pairs(files: RebuildFiles) -> Iterator[RebuildProblem]:
+def check_key_pairs(files: ReprovisionFiles) -> Iterator[ReprovisionProblem]:
     directory = files.certificates_directory
     for private_name, public_name in _KEY_PAIRS.items():
         yield from _check_key_pair(files.identity, f"{directory}/{private_name}", f"{directory}/{public_name}")
 
 
 def _check_key_pair(
-    files: Mapping[str, CompanionFile], private_path: str, public_path: str
-) -> Iterator[RebuildProblem]:
+    files: Mapping[str, ControlPlaneFile], private_path: str, public_path: str
+) -> Iterator[ReprovisionProblem]:
     if private_path not in files or public_path not in files:
         return
     private_keys = [block.key for block in fingerprint_pem(files[private_path].body) if block.is_private]
@@ -185,14 +187,14 @@ def _check_key_pair(
     # The API server accepts every key in sa.pub, but kubeadm signs with the first certificate of a CA bundle.
     accepted = public_keys if public_path.endswith("/sa.pub") else public_keys[:1]
     if not private_keys or private_keys[0] not in accepted:
-        yield RebuildProblem(
-            code=RebuildCode.KEY_MISMATCH,
+        yield ReprovisionProblem(
+            code=ReprovisionCode.KEY_MISMATCH,
             summary=f"the stored {private_path} is not the private key of {public_path}",
             paths=(private_path, public_path),
         )
 
 
-def check_authorities(files: RebuildFiles, config_maps: Mapping[bytes, bytes]) -> Iterator[RebuildProblem]:
+def check_authorities(files: ReprovisionFiles, config_maps: Mapping[bytes, bytes]) -> Iterator[ReprovisionProblem]:
     """Compare the stored CAs with the CAs that the cluster publishes.
 
     `config_maps` holds the decrypted values of `CLUSTER_INFO` and `EXTENSION_AUTHENTICATION`, by etcd key.
@@ -211,14 +213,14 @@ def check_authorities(files: RebuildFiles, config_maps: Mapping[bytes, bytes]) -
         published_keys = {block.key for block in fingerprint_pem(published)}
         stored_keys = {block.key for block in fingerprint_pem(file.body) if block.certificate}
         if published_keys and published_keys.isdisjoint(stored_keys):
-            yield RebuildProblem(
-                code=RebuildCode.CA_MISMATCH,
+            yield ReprovisionProblem(
+                code=ReprovisionCode.CA_MISMATCH,
                 summary=f"the stored {path} is not the CA in the snapshot's ConfigMap {config_map}",
                 paths=(path,),
             )
         elif not published_keys and not _needs_kms(config_maps, f"/configmaps/{config_map}".encode()):
-            yield RebuildProblem(
-                code=RebuildCode.CA_NOT_COMPARED,
+            yield ReprovisionProblem(
+                code=ReprovisionCode.CA_NOT_COMPARED,
                 summary=f"cannot compare the stored {path} with the snapshot, which has no readable CA in the "
                 f"ConfigMap {config_map}",
                 paths=(path,),
@@ -227,13 +229,13 @@ def check_authorities(files: RebuildFiles, config_maps: Mapping[bytes, bytes]) -
 
 
 def check_encryption(
-    files: RebuildFiles, trial: KeyFileTrial | None, *, has_encrypted_values: bool, uses_kms: bool
-) -> Iterator[RebuildProblem]:
+    files: ReprovisionFiles, trial: KeyFileTrial | None, *, has_encrypted_values: bool, uses_kms: bool
+) -> Iterator[ReprovisionProblem]:
     """Evaluate encryption at rest. `trial` is the result for the stored EncryptionConfiguration, if it was tested."""
     path = files.encryption_config
     if path is None and (has_encrypted_values or uses_kms):
-        yield RebuildProblem(
-            code=RebuildCode.SECRETS_UNREADABLE,
+        yield ReprovisionProblem(
+            code=ReprovisionCode.SECRETS_UNREADABLE,
             summary="the snapshot's Secrets are encrypted at rest, but the API server's EncryptionConfiguration is "
             "not stored",
         )

@@ -1,4 +1,4 @@
-"""Selects the control-plane files that are needed to rebuild a kubeadm control plane on blank machines.
+"""Selects the control-plane files that are needed to reprovision a kubeadm control plane on blank machines.
 
 The cluster's identity is its CAs and its service account key pair. kubeadm issues all other certificates and
 kubeconfigs for each node. Those contain the old node's name and address, so they are never selected.
@@ -19,7 +19,7 @@ from etcd_dr.domain.nodes.kubernetes_paths import (
     KUBERNETES_DIRECTORY,
     MANIFESTS_DIRECTORY,
 )
-from etcd_dr.domain.snapshots.companions import CompanionFile, parse_name
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile, parse_name
 from etcd_dr.domain.snapshots.file_coverage import IDENTITY_FILES
 from etcd_dr.domain.snapshots.key_files import is_key_file
 from etcd_dr.domain.snapshots.static_pod_files import (
@@ -55,18 +55,18 @@ _DIRECTORY_MARKERS = ("apiserver-kubelet-client.crt", "front-proxy-client.crt", 
 
 
 @dataclass(frozen=True, slots=True)
-class RebuildFiles:
-    """One consistent set of files for a rebuild. The keys are absolute paths on a node.
+class ReprovisionFiles:
+    """One consistent set of files for reprovisioning. The keys are absolute paths on a node.
 
     If `kubeadm_manifests` does not include the API server, the files that the API server needs are unknown, and an
     empty `missing_referenced` proves nothing.
     """
 
-    identity: Mapping[str, CompanionFile] = field(default_factory=dict)
-    referenced: Mapping[str, CompanionFile] = field(default_factory=dict)
+    identity: Mapping[str, ControlPlaneFile] = field(default_factory=dict)
+    referenced: Mapping[str, ControlPlaneFile] = field(default_factory=dict)
     """The files that the static pods need and that kubeadm does not generate."""
-    other_manifests: Mapping[str, CompanionFile] = field(default_factory=dict)
-    kubeadm_manifests: Mapping[str, CompanionFile] = field(default_factory=dict)
+    other_manifests: Mapping[str, ControlPlaneFile] = field(default_factory=dict)
+    kubeadm_manifests: Mapping[str, ControlPlaneFile] = field(default_factory=dict)
     missing_identity: tuple[str, ...] = ()
     missing_referenced: tuple[str, ...] = ()
     """A path is a directory if a static pod mounts that directory and none of its files is stored."""
@@ -75,7 +75,7 @@ class RebuildFiles:
     """The path of the EncryptionConfiguration that the API server uses."""
     external_keys: tuple[str, ...] = ()
     """The CA keys that need not exist on a node, because the cluster uses an external CA."""
-    optional: Mapping[str, CompanionFile] = field(default_factory=dict)
+    optional: Mapping[str, ControlPlaneFile] = field(default_factory=dict)
     """The settings of the kubelet and of etcd's service. They are adapted instead of being copied."""
     etcd_service: SystemdEtcd | None = None
     """The external etcd member on the API server's machine, if it can be set up on a blank machine."""
@@ -88,14 +88,14 @@ class RebuildFiles:
         keys = (path for path in self.missing_identity if path.endswith("ca.key"))
         return [path for path in keys if f"{path.removesuffix('.key')}.crt" in self.identity]
 
-    def identity_file(self, name: str) -> CompanionFile | None:
+    def identity_file(self, name: str) -> ControlPlaneFile | None:
         """Return one of `IDENTITY_FILES`, or None if it is not stored."""
         return self.identity.get(f"{self.certificates_directory}/{name}")
 
 
 @dataclass(frozen=True, slots=True)
 class NeededPaths:
-    """The paths on a node that a rebuild needs. A path in `referenced` can be a directory."""
+    """The paths on a node that reprovisioning needs. A path in `referenced` can be a directory."""
 
     certificates_directory: str
     identity: tuple[str, ...]
@@ -121,7 +121,7 @@ class NeededPaths:
 
 
 def find_needed_paths(files: Mapping[str, bytes]) -> NeededPaths:
-    """Return the paths that a rebuild needs, according to a node's files, which are keyed by absolute path.
+    """Return the paths that reprovisioning needs, according to a node's files, which are keyed by absolute path.
 
     A referenced file can refer to further files. To collect all of them, read the missing paths and call this function
     again, until the result has no new path.
@@ -223,20 +223,20 @@ def _find_encryption_config(pods: Mapping[str, StaticPod]) -> str | None:
     return None
 
 
-def select_rebuild_files(files: Iterable[CompanionFile]) -> RebuildFiles:
-    """Select the files for a rebuild from a snapshot's control-plane files.
+def select_reprovision_files(files: Iterable[ControlPlaneFile]) -> ReprovisionFiles:
+    """Select the files for reprovisioning from a snapshot's control-plane files.
 
     If the files come from several nodes, the node that agrees most with the others is chosen. Missing files are
     taken from other nodes, but never from a node with a different identity.
     """
-    by_origin: dict[str, dict[str, CompanionFile]] = {}
+    by_origin: dict[str, dict[str, ControlPlaneFile]] = {}
     for file in sorted(files, key=lambda file: file.name):
         origin, path = parse_name(file.name)
         by_origin.setdefault(origin, {})[path] = file
     nodes = list(by_origin.values())
     votes = Counter((path, file.body) for node in nodes for path, file in node.items())
 
-    def rank(node: Mapping[str, CompanionFile]) -> tuple[int, int, int]:
+    def rank(node: Mapping[str, ControlPlaneFile]) -> tuple[int, int, int]:
         selection = _select(node)
         extra_files = {**selection.referenced, **selection.other_manifests}
         return (
@@ -248,9 +248,9 @@ def select_rebuild_files(files: Iterable[CompanionFile]) -> RebuildFiles:
     return _select(_merge(sorted(nodes, key=rank, reverse=True)))
 
 
-def _merge(nodes: Sequence[Mapping[str, CompanionFile]]) -> dict[str, CompanionFile]:
+def _merge(nodes: Sequence[Mapping[str, ControlPlaneFile]]) -> dict[str, ControlPlaneFile]:
     """Combine the files of the nodes. The first node that has a path supplies the file."""
-    merged: dict[str, CompanionFile] = {}
+    merged: dict[str, ControlPlaneFile] = {}
     for node in nodes:
         identity = _select(merged).identity
         if all(node[path].body == file.body for path, file in identity.items() if path in node):
@@ -258,7 +258,7 @@ def _merge(nodes: Sequence[Mapping[str, CompanionFile]]) -> dict[str, CompanionF
     return merged
 
 
-def _select(files: Mapping[str, CompanionFile]) -> RebuildFiles:
+def _select(files: Mapping[str, ControlPlaneFile]) -> ReprovisionFiles:
     bodies = {path: file.body for path, file in files.items()}
     needed = find_needed_paths(bodies)
     service = SystemdEtcd.parse(bodies)
@@ -271,7 +271,7 @@ def _select(files: Mapping[str, CompanionFile]) -> RebuildFiles:
         key_files = {path: file for path, file in sorted(files.items()) if is_key_file(file)}
         referenced |= key_files
         encryption_config = next(iter(key_files), None)
-    return RebuildFiles(
+    return ReprovisionFiles(
         identity={path: files[path] for path in needed.identity if path in files},
         referenced=referenced,
         other_manifests={path: files[path] for path in needed.other_manifests},

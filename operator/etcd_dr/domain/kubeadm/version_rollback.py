@@ -94,7 +94,7 @@ class KubeadmVersionComparison(VersionComparison):
             ShellCommand(f"kubeadm upgrade apply v{version}"),
             "Then run on each of the other control-plane nodes:",
             ShellCommand("kubeadm upgrade node"),
-            "Take a snapshot afterward. Until then, new snapshots may not rebuild the cluster on blank machines.",
+            "Take a snapshot afterward. Until then, new snapshots may not be sufficient for reprovisioning.",
         )
 
 

@@ -69,7 +69,7 @@ class _ReportedSnapshot:
     @classmethod
     def from_removal(cls, line: CheckedRemoval) -> _ReportedSnapshot:
         removed = line.removed
-        newest = newest_by_level(removed.proofs)
+        newest = newest_by_level(removed.verifications)
         failed = [level for level, verification in newest.items() if verification.result is VerificationResult.FAILED]
         passed = [
             level
@@ -92,7 +92,7 @@ def is_trusted_removal(line: CheckedRemoval) -> bool:
 
 
 def was_verified(line: CheckedRemoval) -> bool:
-    return is_trusted_removal(line) and passes_required_levels(newest_by_level(line.removed.proofs))
+    return is_trusted_removal(line) and passes_required_levels(newest_by_level(line.removed.verifications))
 
 
 def _count_removals(taken: Iterable[_ReportedSnapshot]) -> tuple[RemovalCount, ...]:
@@ -257,7 +257,7 @@ def _collect_drills(facts: MonthFacts, settings: ReportSettings) -> tuple[Report
     for line in filter(is_trusted_removal, facts.removed):
         drills += [
             ReportedDrill(verification.at, line.removed.id, verification.result, verification.rto_seconds, rto_seconds)
-            for verification in line.removed.proofs
+            for verification in line.removed.verifications
             if verification.level is VerificationLevel.RESTORABLE and verification.at not in known_times
         ]
     return tuple(sorted((drill for drill in drills if drill.at in facts.month), key=lambda drill: drill.at))

@@ -188,7 +188,7 @@ def _compare_cas(
                 "so "
                 f"{consequence}",
                 before=hint(
-                    "If the node was reinstalled, create a plan that restores all of the snapshot's companion "
+                    "If the node was reinstalled, create a plan that restores all of the snapshot's control-plane "
                     "files, including the matching certificates:",
                     ShellCommand("etcd-dr recover plan --restore-file all"),
                     "If the CA was rotated on purpose, keep the new CA.",

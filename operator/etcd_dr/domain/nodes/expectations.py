@@ -14,7 +14,7 @@ from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.stale_state import StaleKubernetesState
 
 
-class RebuildProblem(StoredRecord):
+class ReprovisionProblem(StoredRecord):
     """A reason why a snapshot and its control-plane files may not bring the same cluster back on blank machines."""
 
     code: str
@@ -61,9 +61,13 @@ class Expectations(StoredRecord):
     content: ClusterFingerprint | None = Field(default=None, exclude_if=lambda value: value is None)
     """Fingerprints that identify the cluster regardless of its etcd cluster ID. Each digest is the SHA-256 of
     `etcd-dr:<cluster>`, a zero byte and the value, so it does not disclose the value."""
-    rebuild: tuple[RebuildProblem, ...] | None = Field(default=None, exclude_if=lambda value: value is None)
+    reprovision: tuple[ReprovisionProblem, ...] | None = Field(
+        default=None, exclude_if=lambda value: value is None, alias="rebuild"
+    )
     """The result of verifying the control-plane files against a Kubernetes database. Empty if every check passed."""
-    rebuild_files_from: str | None = Field(default=None, exclude_if=lambda value: value is None)
+    reprovision_files_from: str | None = Field(
+        default=None, exclude_if=lambda value: value is None, alias="rebuild_files_from"
+    )
     """The ID of the snapshot whose control-plane files `rebuild` refers to, if it is another snapshot."""
     control_plane: ControlPlaneFacts | None = Field(default=None, exclude_if=lambda value: value is None)
     """None unless kubeadm or Talos manages the cluster."""

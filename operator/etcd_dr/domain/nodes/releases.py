@@ -21,8 +21,8 @@ from etcd_dr.hints import ShellCommand, hint
 
 MinorVersion = tuple[int, int]
 
-_REBUILD_VERSIONS = {(32, 11): "3.5.26", (33, 7): "3.5.26", (33, 13): "3.6.14", (34, 3): "3.6.7", (35, 0): "3.6.7"}
-"""The etcd versions of the k3s and RKE2 rebuilds (`+k3s2`, `+rke2r2`) that updated etcd, by (minor, patch)."""
+_LATER_BUILD_VERSIONS = {(32, 11): "3.5.26", (33, 7): "3.5.26", (33, 13): "3.6.14", (34, 3): "3.6.7", (35, 0): "3.6.7"}
+"""The etcd versions of the k3s and RKE2 builds (`+k3s2`, `+rke2r2`) that updated etcd, by (minor, patch)."""
 _DISTRIBUTION_NAMES = {
     "kubernetes": "Kubernetes",
     "k8s": "Kubernetes",
@@ -145,8 +145,8 @@ def parse_upgrade_target(text: str, *, platform: PlatformAdvice) -> UpgradeTarge
     platform.validate_upgrade_release(name, minor, is_implied=not product, subject=subject)
     target = _bundled_target(name, minor, patch, usage_error)
     is_first_build = build is None or int(build["number"] or 1) == 1
-    rebuild_version = None if is_first_build else EtcdVersion.parse(_REBUILD_VERSIONS.get((minor, patch or 0), ""))
-    return target if rebuild_version is None else replace(target, patch=rebuild_version.patch)
+    build_version = None if is_first_build else EtcdVersion.parse(_LATER_BUILD_VERSIONS.get((minor, patch or 0), ""))
+    return target if build_version is None else replace(target, patch=build_version.patch)
 
 
 def _bundled_target(

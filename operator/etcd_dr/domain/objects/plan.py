@@ -15,7 +15,7 @@ from etcd_dr.domain.objects.preparation import VOLUME_NAME
 from etcd_dr.domain.objects.readable import FieldChange
 from etcd_dr.domain.objects.rules import RestoreApproval, creation_stage, is_adopted, stateful_set_pvc_names
 from etcd_dr.domain.objects.stored import SPEC, ObjectIdentity, StoredObject
-from etcd_dr.errors import Busy, ProofFailed
+from etcd_dr.errors import Busy, SnapshotVerificationFailed
 
 _PRIORITY_CLASS = ObjectField(24, "priorityClassName")
 _SERVICE_NAMESPACE = (ObjectField(1, "service"), ObjectField(1, "namespace"))
@@ -258,5 +258,5 @@ class ObjectRestoreReport:
         )
         is_incomplete = self.missing_contents or self.missing_from_releases or self.not_found
         if self.blocked or self._rejected or is_incomplete or needs_attention or has_failed:
-            return ProofFailed.exit_status
+            return SnapshotVerificationFailed.exit_status
         return Busy.exit_status if ObjectOutcome.PENDING in outcomes else 0

@@ -25,7 +25,7 @@ _OPTION_NAMES = {
 class RecoveryPlanSpec(_RecoveryResourceModel):
     """The spec fields that correspond to the options of `etcd-dr recover plan`."""
 
-    way: str | None = None
+    method: str | None = Field(default=None, alias="way")
     member: str | None = None
     volume: tuple[str, ...] = ()
     snapshot: str | None = None
@@ -40,7 +40,7 @@ class RecoveryPlanSpec(_RecoveryResourceModel):
     no_bump: bool = False
     trust_unsigned: tuple[str, ...] = ()
 
-    @field_validator("way")
+    @field_validator("method")
     @classmethod
     def _validate_method(cls, text: str | None) -> str | None:
         if text is not None and text not in tuple(RecoveryMethod):
@@ -79,7 +79,7 @@ class RecoveryResourceAssessment(_RecoveryResourceModel):
 
 
 class RecoveryResourceOption(_RecoveryResourceModel):
-    way: str
+    method: str = Field(alias="way")
     summary: str
     recommended: bool = False
     loses: str = ""
@@ -93,7 +93,7 @@ class RecoveryResourcePlan(_RecoveryResourceModel):
     digest: str
     recovery_id: str = Field(alias="recoveryID")
     made_at: AwareDatetime
-    way: str
+    method: str = Field(alias="way")
     summary: str
     loses: str
     effects: tuple[str, ...] = ()

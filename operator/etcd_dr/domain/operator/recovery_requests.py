@@ -178,18 +178,17 @@ def _retry_command(request: RequestResource) -> str:
 def _selection_command(request: RequestResource, candidate: Candidate) -> str:
     current_spec = spec_of(request).model_dump(exclude_defaults=True)
     spec_fields: dict[str, Any] = {key: None for key in _CANDIDATE_FIELDS if key in current_spec}
+    defaults = RecoveryPlanSpec().model_dump()
     for flag, *values in map(shlex.split, candidate.command.split(" --")[1:]):
-        name = _SPEC_NAMES.get(f"--{flag}", flag).removeprefix("--").replace("-", "_")
-        if name in RecoveryPlanSpec.model_fields:
-            key = to_camel(name)
-            default = RecoveryPlanSpec.model_fields[name].default
-            if default == ():
+        key = to_camel(_SPEC_NAMES.get(f"--{flag}", flag).removeprefix("--").replace("-", "_"))
+        if key in defaults:
+            if defaults[key] == ():
                 spec_fields[key] = [*(spec_fields.get(key, current_spec.get(key)) or ()), *values]
             elif not values:
                 spec_fields[key] = True
-            elif name == "revision":
+            elif key == "revision":
                 spec_fields[key] = int(values[0])
-            elif name == "way":
+            elif key == "way":
                 spec_fields[key] = next(method.value for method in RecoveryMethod if method.option_value == values[0])
             else:
                 spec_fields[key] = values[0]
@@ -222,7 +221,7 @@ def assessment_fields(
     )
     options = tuple(
         RecoveryResourceOption(
-            way=candidate.way.value,
+            method=candidate.method.value,
             summary=candidate.summary,
             recommended=candidate.is_recommended,
             loses=candidate.loss.text if candidate.is_possible else "",
@@ -245,7 +244,7 @@ def plan_fields(plan: Plan) -> dict[str, object]:
         digest=str(plan.digest),
         recovery_id=plan.recovery_id,
         made_at=plan.made_at,
-        way=plan.method.value,
+        method=plan.method.value,
         summary=chosen.summary,
         loses=chosen.loss.text,
         effects=tuple(f"{effect.node}: {effect.effect}" for effect in chosen.effects),
@@ -391,7 +390,7 @@ def _build_conditions(
         yield RequestCondition("Planned", holds=False, reason=reason, message=message)
     else:
         summary = f"{plan.summary}. Data loss: {loss_label(plan.loses)}"
-        yield RequestCondition("Planned", holds=True, reason=condition_reason(plan.way), message=summary)
+        yield RequestCondition("Planned", holds=True, reason=condition_reason(plan.method), message=summary)
         yield approval or RequestCondition(
             "Approved", holds=True, reason="Approved", message=f"plan {plan.digest} is approved"
         )

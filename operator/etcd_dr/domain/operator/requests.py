@@ -112,7 +112,7 @@ class SnapshotRequestResult:
     store: str
     proven: str
     is_pinned: bool
-    proofs: tuple[RequestCheckSummary, ...]
+    verifications: tuple[RequestCheckSummary, ...]
     caution: str = NO_CAUTION
     """A value of CautionKind, or NO_CAUTION."""
 
@@ -408,7 +408,7 @@ def build_snapshot_result(snapshot: Snapshot, *, store: str, catalog: Catalog | 
         store=next((location.store for location in snapshot.locations if not location.damage), store),
         proven=_verification_label(snapshot),
         is_pinned=snapshot.is_pinned,
-        proofs=tuple(
+        verifications=tuple(
             RequestCheckSummary(
                 verification.level.value,
                 verification.result.value,

@@ -15,7 +15,7 @@ from etcd_dr.domain.pods.assessment import find_owners
 from etcd_dr.domain.pods.reports import statefulset_report
 from etcd_dr.domain.pods.volumes import VolumeReservation
 from etcd_dr.domain.recovery.assessment import Assessment
-from etcd_dr.domain.recovery.candidate import Candidate, MissingCompanions, RecoveryMethod
+from etcd_dr.domain.recovery.candidate import Candidate, MissingControlPlaneFiles, RecoveryMethod
 from etcd_dr.domain.recovery.follow_up import FollowUpRules, add_members_task
 from etcd_dr.domain.recovery.new_cluster import NewClusterSpec
 from etcd_dr.domain.recovery.plan import Plan
@@ -56,10 +56,10 @@ class PodPlanning(PlanningRules):
             volumes.abandon_unused_volumes(plan)
 
     def plan_existing_cluster(
-        self, plan: StepList, situation: RecoverySituation, candidate: Candidate, lost_files: MissingCompanions
+        self, plan: StepList, situation: RecoverySituation, candidate: Candidate, lost_files: MissingControlPlaneFiles
     ) -> None:
         volumes = VolumeReservation.of(situation)
-        if volumes is not None and candidate.way is RecoveryMethod.RESERVE:
+        if volumes is not None and candidate.method is RecoveryMethod.RESERVE:
             volumes.add_steps(plan)
         else:
             super().plan_existing_cluster(plan, situation, candidate, lost_files)

@@ -341,7 +341,7 @@ class VolumeReservation:
         terms = self._check_preconditions()
         return Candidate(
             **terms.candidate_fields(),
-            way=RecoveryMethod.RESERVE,
+            method=RecoveryMethod.RESERVE,
             target=",".join(member.name for member in self.reattached_members),
             named=f"--method reserve-volumes{volume_flags}"
             if volume_flags or self._members_losing_data or terms.required_flags
@@ -504,9 +504,9 @@ class VolumeReservation:
         If so, do not recommend `other`, because the volumes may contain newer data.
         """
         if self._report.volumes.failure is not None:
-            return other.way is RecoveryMethod.RESTORE
+            return other.method is RecoveryMethod.RESTORE
         return bool(self.selected_volumes) and (
-            bool(self.rebootstrapped_members) or other.way in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE)
+            bool(self.rebootstrapped_members) or other.method in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE)
         )
 
     def annotate_candidate(self, other: Candidate) -> Candidate:
@@ -525,7 +525,7 @@ class VolumeReservation:
                 "Check for Released volumes:",
                 ShellCommand("kubectl get persistentvolumes"),
             )
-        if not note or other.way not in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE):
+        if not note or other.method not in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE):
             return other
         return other.model_copy(update={"reasons": (note, *other.reasons)})
 
@@ -663,7 +663,11 @@ class VolumeReservation:
 
 def _blocked_candidate(obstacle: str, *, manual_steps: tuple[str, ...] = ()) -> Candidate:
     return Candidate(
-        way=RecoveryMethod.RESERVE, summary=RESERVE_SUMMARY, obstacle=obstacle, loss=NO_LOSS, manual_steps=manual_steps
+        method=RecoveryMethod.RESERVE,
+        summary=RESERVE_SUMMARY,
+        obstacle=obstacle,
+        loss=NO_LOSS,
+        manual_steps=manual_steps,
     )
 
 

@@ -104,7 +104,7 @@ class KitFacts:
     snapshot_id: str | None = None
     topology: tuple[TopologyMember, ...] = ()
     nodes: tuple[str, ...] = ()
-    companions: tuple[str, ...] = field(default=())
+    control_plane_files: tuple[str, ...] = field(default=())
     other_keys: tuple[NeededKey, ...] = ()
     """The keys required by snapshots that are not encrypted to any of `recipients`."""
     next_recipients: tuple[str, ...] = ()

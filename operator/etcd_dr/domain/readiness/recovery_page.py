@@ -181,9 +181,9 @@ def _members_section(facts: KitFacts) -> Iterator[str]:
     for member in sorted(facts.topology, key=_member_label):
         cells = (_member_label(member), member.id, " ".join(member.peer_urls), " ".join(member.client_urls))
         yield f"| {' | '.join(map(_escape_table_cell, cells))} |"
-    if facts.companions:
+    if facts.control_plane_files:
         yield (
-            f"\nThe snapshot includes {format_count(len(facts.companions), 'control-plane file')} (PKI and manifests, "
+            f"\nThe snapshot includes {format_count(len(facts.control_plane_files), 'control-plane file')} (PKI and manifests, "
             "as configured). To download the control-plane files, run:"
         )
         yield f"`etcd-dr --config {CONFIG_NAME} snapshot download latest-verified --control-plane-files ./files --identity KEY`"

@@ -16,8 +16,8 @@ from etcd_dr.domain.changes.recording import RecordingSettings
 from etcd_dr.domain.findings import Finding, Severity, worst_first, worst_severity
 from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.readiness.objectives import RpoStatus, RtoBasis, RtoStatus
-from etcd_dr.domain.readiness.rebuild import RebuildStatus, evaluate_rebuild, without_usable_snapshot
 from etcd_dr.domain.readiness.redundancy import Redundancy
+from etcd_dr.domain.readiness.reprovision import ReprovisionStatus, evaluate_reprovision, without_usable_snapshot
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -65,7 +65,7 @@ class ReadinessSettings:
     platform: str = "etcd"
     drill_max_age: timedelta | None = None
     thresholds: Thresholds = field(default_factory=Thresholds)
-    keeps_companions: bool = False
+    keeps_control_plane_files: bool = False
     trusts_signers: bool = True
     reading_max_age: timedelta = timedelta(minutes=30)
     mass_deletion_hold: timedelta = timedelta(days=7)
@@ -144,7 +144,7 @@ class Readiness:
     rto: RtoStatus | None
     estimate: RecoveryTimeEstimate | None
     reasons: tuple[Finding, ...]
-    rebuild: RebuildStatus
+    reprovision: ReprovisionStatus
     """Whether `source` also survives the loss of all machines. This does not affect `verdict`."""
     redundancy: Redundancy | None = None
     """The stores that hold `source`, or None if the cluster has no copies."""
@@ -199,14 +199,14 @@ def _effect_on_restore(finding: Finding, codes: Collection[str]) -> Severity:
             return finding.severity
 
 
-def rebuild_status(
+def reprovision_status(
     source: Snapshot | None, catalog: Catalog, reasons: Sequence[Finding], *, remote_stores: frozenset[str]
-) -> RebuildStatus:
+) -> ReprovisionStatus:
     # Access to the current nodes is irrelevant after they are lost.
     severity = worst_severity(reason for reason in reasons if reason.code != "nodes.no_access")
     if source is None or severity in (Severity.CRITICAL, Severity.UNKNOWN):
         return without_usable_snapshot(is_certain=severity is Severity.CRITICAL)
-    return evaluate_rebuild(source, catalog.snapshots, remote_stores=remote_stores)
+    return evaluate_reprovision(source, catalog.snapshots, remote_stores=remote_stores)
 
 
 def estimate_recovery_time(source: Snapshot, rto: RtoStatus, *, platform: str) -> RecoveryTimeEstimate | None:

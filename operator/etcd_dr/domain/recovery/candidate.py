@@ -164,7 +164,7 @@ class Candidate(BaseModel):
     - `target` is a member name or snapshot ID.
     - `is_recommended` is true for at most one candidate.
     - `expected_seconds` is None if no timings are available.
-    - `moment` is the target of a point-in-time restore, and `given_up` summarizes the discarded writes.
+    - `restore_point` is the target of a point-in-time restore, and `given_up` summarizes the discarded writes.
     - `needs` lists the missing confirmation flags, and `because` explains why they are required. Neither is stored,
       since a plan is created only after confirmation.
     - `named` contains the CLI flags for selecting this restore point again.
@@ -175,7 +175,7 @@ class Candidate(BaseModel):
     # Serialize by alias, because stored plans and JSON output use the key `needs_hands` for `manual_steps`.
     model_config = ConfigDict(frozen=True, extra="ignore", validate_by_name=True, serialize_by_alias=True)
 
-    way: RecoveryMethod
+    method: RecoveryMethod = Field(alias="way")
     target: str = ""
     summary: str
     reasons: tuple[str, ...] = ()
@@ -191,7 +191,7 @@ class Candidate(BaseModel):
     loss: Loss
     expected_seconds: float | None = None
     effects: tuple[NodeEffect, ...] = ()
-    moment: LogRestorePoint | None = Field(default=None, exclude_if=lambda value: value is None)
+    restore_point: LogRestorePoint | None = Field(default=None, exclude_if=lambda value: value is None, alias="moment")
     given_up: DiscardedWrites | None = Field(default=None, exclude_if=lambda value: value is None)
     manual_steps: tuple[str, ...] = Field(default=(), alias="needs_hands")
     needs: tuple[str, ...] = Field(default=(), exclude=True)
@@ -212,21 +212,21 @@ class Candidate(BaseModel):
 
     @property
     def keeps_data(self) -> bool:
-        return self.way not in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE) and self.loss.revisions == 0
+        return self.method not in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE) and self.loss.revisions == 0
 
     @property
     def command(self) -> str:
-        if not self.is_possible or self.way is RecoveryMethod.NOTHING:
+        if not self.is_possible or self.method is RecoveryMethod.NOTHING:
             return ""
         flags = " ".join(filter(None, dict.fromkeys((self.named, *self.switches, *self.needs))))
         parts = ["etcd-dr recover plan"]
 
         is_method_implied = self.is_recommended or self.named or "--method" in flags or "--allow-data-loss" in flags
         if not is_method_implied:
-            parts.append(f"--method {self.way.option_value}")
+            parts.append(f"--method {self.method.option_value}")
 
         needs_member = (
-            self.way in (RecoveryMethod.REPLACE, RecoveryMethod.REBUILD) and self.target and not self.is_recommended
+            self.method in (RecoveryMethod.REPLACE, RecoveryMethod.REBUILD) and self.target and not self.is_recommended
         )
         if needs_member and "--member" not in flags:
             parts.append(f"--member {self.target}")
@@ -283,7 +283,7 @@ DEFAULT_OPTIONS = PlanOptions()
 
 
 @dataclass(frozen=True, slots=True)
-class MissingCompanions:
+class MissingControlPlaneFiles:
     """The control-plane files, such as certificates and keys, that are missing from the nodes.
 
     `by_node` maps each node to the absolute paths of its missing files. A plan restores them before it starts etcd,
@@ -325,7 +325,7 @@ class MissingCompanions:
         return tuple(instructions)
 
 
-NO_MISSING_COMPANIONS = MissingCompanions()
+NO_MISSING_FILES = MissingControlPlaneFiles()
 
 
 def format_size_estimate(size_bytes: int) -> str:

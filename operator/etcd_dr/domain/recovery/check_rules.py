@@ -38,7 +38,7 @@ class CheckRules:
     def fixes(self, step: steps.PlanStep, finding: Finding) -> bool:
         """Return whether a step removes the cause of a finding on its node."""
         match step:
-            case steps.RestoreCompanions():
+            case steps.RestoreControlPlaneFiles():
                 return finding.code.startswith("cert.") and finding.about in step.paths
             case steps.ReplaceFiles():
                 # A replaced CA changes the result for the certificates that it has issued.

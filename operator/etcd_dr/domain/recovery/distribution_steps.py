@@ -39,11 +39,11 @@ def requires_node_changes(candidate: Candidate) -> bool:
 
     Clearing an alarm, for example, needs only the etcd API.
     """
-    return candidate.way is not RecoveryMethod.NOTHING and candidate.target not in ALARM_CAUSES
+    return candidate.method is not RecoveryMethod.NOTHING and candidate.target not in ALARM_CAUSES
 
 
 def _manual_steps(candidate: Candidate, assessment: Assessment, server: DistributionServer) -> Iterator[str]:
-    match candidate.way:
+    match candidate.method:
         case RecoveryMethod.START:
             yield from _start_steps(candidate, assessment, server)
         case RecoveryMethod.REPAIR:
@@ -63,7 +63,7 @@ def _manual_steps(candidate: Candidate, assessment: Assessment, server: Distribu
         case RecoveryMethod.RESTORE if server.distribution is not K0S:
             first = next((member for member in assessment.members if _member_server(member)), None)
             restore_point_argument = (
-                f"--at-revision {candidate.moment.revision}" if candidate.moment else candidate.target
+                f"--at-revision {candidate.restore_point.revision}" if candidate.restore_point else candidate.target
             )
             yield from _restore_steps(f"{FETCH_WITH_REVISION_BUMP} {restore_point_argument}", first, assessment)
         case RecoveryMethod.REBUILD if server.distribution is not K0S:

@@ -108,14 +108,16 @@ def find_moved_restore_point(
         return replace(
             offered, reason=hint(f"{reason} Its snapshot {source.name} is no longer usable.", offered.reason)
         )
-    points = (describe_restore_point(snapshot, last.plan.chosen.moment), *offered.alternatives)
+    points = (describe_restore_point(snapshot, last.plan.chosen.restore_point), *offered.alternatives)
     return replace(offered, reason=hint(reason, offered.reason), alternatives=tuple(dict.fromkeys(points)))
 
 
-def describe_restore_point(snapshot: Snapshot, moment: LogRestorePoint | None = None) -> RestoreAlternative:
-    if moment is None:
+def describe_restore_point(snapshot: Snapshot, restore_point: LogRestorePoint | None = None) -> RestoreAlternative:
+    if restore_point is None:
         return RestoreAlternative(f"--snapshot {snapshot.id}", _describe(snapshot), revision_of(snapshot))
-    return RestoreAlternative(moment.flags, _describe(snapshot, log_until=moment.at), moment.revision)
+    return RestoreAlternative(
+        restore_point.flags, _describe(snapshot, log_until=restore_point.at), restore_point.revision
+    )
 
 
 def require_choice(candidate: Candidate, ambiguity: Ambiguity, assessment: Assessment) -> Candidate:

@@ -76,7 +76,7 @@ class RecoveryState(StrEnum):
     """The lifecycle state of a recovery."""
 
     NEW = "new"
-    UNDER_WAY = "under-way"
+    IN_PROGRESS = "under-way"
     FINISHED = "finished"
     ABORTING = "aborting"
     ABORTED = "aborted"
@@ -87,7 +87,7 @@ class RecoveryState(StrEnum):
 
 
 _STATE_AFTER_ENTRY = {
-    EntryKind.BEGUN: RecoveryState.UNDER_WAY,
+    EntryKind.BEGUN: RecoveryState.IN_PROGRESS,
     EntryKind.ABORTING: RecoveryState.ABORTING,
     EntryKind.FINISHED: RecoveryState.FINISHED,
     EntryKind.ABORTED: RecoveryState.ABORTED,

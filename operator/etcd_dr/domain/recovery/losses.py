@@ -20,7 +20,7 @@ _MTIME_RESOLUTION = timedelta(seconds=1)
 class RecoveryRecord(BaseModel):
     """Base class for stored recovery records. Unknown fields are ignored, because a newer release may add fields."""
 
-    model_config = ConfigDict(frozen=True, extra="ignore")
+    model_config = ConfigDict(frozen=True, extra="ignore", validate_by_name=True, serialize_by_alias=True)
 
 
 class Loss(RecoveryRecord):

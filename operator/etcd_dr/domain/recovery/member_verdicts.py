@@ -571,7 +571,7 @@ class _MemberEvaluator:
                 "update the member list:", ShellCommand(f"etcdctl member update {member} --peer-urls={current_urls}")
             )
         return fault_evidence(
-            Cause.ADDRESS_CHANGED, node=state.name, known=",".join(stale_urls), own=current_urls, way_out=remedy
+            Cause.ADDRESS_CHANGED, node=state.name, known=",".join(stale_urls), own=current_urls, remedy=remedy
         )
 
 

@@ -49,10 +49,14 @@ class RecoveryChoice:
 
     def with_required_flags(self, candidate: Candidate) -> RecoveryChoice:
         """Return the choice after the user has confirmed every flag that a candidate requires."""
-        choice = self.with_options(method=candidate.way)
-        if candidate.way is RecoveryMethod.RESTORE and self.options.selector is None:
+        choice = self.with_options(method=candidate.method)
+        if candidate.method is RecoveryMethod.RESTORE and self.options.selector is None:
             # Use the restore point that was displayed, even if a newer one exists by now.
-            shown = AtTime(candidate.moment.at) if candidate.moment is not None else parse_selector(candidate.target)
+            shown = (
+                AtTime(candidate.restore_point.at)
+                if candidate.restore_point is not None
+                else parse_selector(candidate.target)
+            )
             choice = choice.with_options(selector=shown)
         for flag in candidate.needs:
             choice = choice._with_flag(flag)  # noqa: SLF001 - the same class
@@ -85,7 +89,7 @@ def undeclared_members(assessment: Assessment) -> list[MemberAssessment]:
 
 
 def restore_candidate(candidates: Sequence[Candidate]) -> Candidate:
-    return next(candidate for candidate in candidates if candidate.way is RecoveryMethod.RESTORE)
+    return next(candidate for candidate in candidates if candidate.method is RecoveryMethod.RESTORE)
 
 
 def recommended_candidate(candidates: Sequence[Candidate]) -> Candidate | None:
@@ -101,9 +105,9 @@ def preferred_candidate(candidates: Sequence[Candidate], options: PlanOptions) -
     def is_preferred(candidate: Candidate) -> bool:
         if options.method is None:
             return candidate.is_recommended
-        if options.selector is not None and candidate.way is RecoveryMethod.RESTORE:
+        if options.selector is not None and candidate.method is RecoveryMethod.RESTORE:
             return True
-        return candidate.way is options.method and candidate.is_ready and options.member in ("", candidate.target)
+        return candidate.method is options.method and candidate.is_ready and options.member in ("", candidate.target)
 
     return next((candidate for candidate in candidates if candidate.is_possible and is_preferred(candidate)), None)
 
@@ -112,7 +116,7 @@ def raise_if_no_recovery_is_needed(
     assessment: Assessment, candidates: Sequence[Candidate], options: PlanOptions, *, command: str
 ) -> None:
     recommended = recommended_candidate(candidates)
-    if recommended is not None and recommended.way is RecoveryMethod.NOTHING and not options.allow_data_loss:
+    if recommended is not None and recommended.method is RecoveryMethod.NOTHING and not options.allow_data_loss:
         raise _has_quorum_error(assessment, "the cluster has quorum and needs no recovery", command)
 
 

@@ -27,7 +27,7 @@ def sort_candidates(candidates: Iterable[Candidate], situation: RecoverySituatio
             not candidate.is_possible,
             not candidate.is_recommended,
             bool(candidate.earlier_failure),
-            candidate.way is not RecoveryMethod.RESERVE,
+            candidate.method is not RecoveryMethod.RESERVE,
             not candidate.keeps_data,
         )
         if not candidate.is_possible or candidate.keeps_data:
@@ -39,13 +39,13 @@ def sort_candidates(candidates: Iterable[Candidate], situation: RecoverySituatio
 
 def _uses_doubtful_data(candidate: Candidate, situation: RecoverySituation) -> bool:
     assessment = situation.assessment
-    if candidate.way is RecoveryMethod.RESTORE:
+    if candidate.method is RecoveryMethod.RESTORE:
         return any(
             situation.is_from_rebootstrapped_cluster(snapshot)
             for snapshot in situation.snapshots
             if str(snapshot.id) == candidate.target
         )
-    if candidate.way is RecoveryMethod.REBUILD:
+    if candidate.method is RecoveryMethod.REBUILD:
         source = assessment.member(candidate.target)
         if source.is_disputed or source.snapshot_match is ClusterMatch.DIFFERENT:
             return True
@@ -61,9 +61,9 @@ def _preserved_revision(candidate: Candidate, situation: RecoverySituation) -> f
 
     An unknown member revision is treated as infinite, because that member may have the newest data.
     """
-    if candidate.moment is not None:
-        return candidate.moment.revision
-    if candidate.way is RecoveryMethod.RESTORE:
+    if candidate.restore_point is not None:
+        return candidate.restore_point.revision
+    if candidate.method is RecoveryMethod.RESTORE:
         return next(
             (
                 revision_of(snapshot)
@@ -72,7 +72,7 @@ def _preserved_revision(candidate: Candidate, situation: RecoverySituation) -> f
             ),
             0,
         )
-    if candidate.way is RecoveryMethod.REBUILD:
+    if candidate.method is RecoveryMethod.REBUILD:
         return situation.assessment.member(candidate.target).revision or math.inf
     return situation.assessment.min_expected_revision or math.inf
 
@@ -81,13 +81,13 @@ def less_destructive_methods(
     assessment: Assessment, candidates: Sequence[Candidate], *, restore_revision: int | None
 ) -> list[Candidate]:
     """Return the available recovery methods that may preserve more data than restoring `restore_revision`."""
-    if any(candidate.way is RecoveryMethod.RESTORE and candidate.is_recommended for candidate in candidates):
+    if any(candidate.method is RecoveryMethod.RESTORE and candidate.is_recommended for candidate in candidates):
         return []
 
     def may_keep_more(candidate: Candidate) -> bool:
-        if candidate.is_recommended or candidate.way is RecoveryMethod.RESERVE:
+        if candidate.is_recommended or candidate.method is RecoveryMethod.RESERVE:
             return True
-        if candidate.way is RecoveryMethod.REBUILD:
+        if candidate.method is RecoveryMethod.REBUILD:
             revision = assessment.member(candidate.target).revision
             return revision is None or restore_revision is None or revision >= restore_revision
         # The other methods continue with the cluster's current data, which may be less than the store has.
@@ -96,7 +96,7 @@ def less_destructive_methods(
     methods = [
         candidate
         for candidate in candidates
-        if candidate.is_possible and candidate.way not in (RecoveryMethod.NOTHING, RecoveryMethod.RESTORE)
+        if candidate.is_possible and candidate.method not in (RecoveryMethod.NOTHING, RecoveryMethod.RESTORE)
     ]
     return list(filter(may_keep_more, methods))
 

@@ -90,7 +90,7 @@ STEP_NEEDS: Mapping[type[steps.PlanStep], Needs] = {
     steps.CopyData: SHELL | ARCHIVE,
     steps.SetDataAside: _CHANGE_DATA,
     steps.PlaceData: _CHANGE_DATA | ARCHIVE | with_programs("sha256sum"),
-    steps.RestoreCompanions: SHELL,
+    steps.RestoreControlPlaneFiles: SHELL,
     steps.ReplaceFiles: SHELL | with_programs("sha256sum"),
     steps.AwaitJoined: SHELL,
 }

@@ -34,10 +34,10 @@ from etcd_dr.domain.nodes.disk_space import restored_size_bytes
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import (
-    NO_MISSING_COMPANIONS,
+    NO_MISSING_FILES,
     NO_PRECONDITIONS,
     LogRestorePoint,
-    MissingCompanions,
+    MissingControlPlaneFiles,
     Preconditions,
     format_size_estimate,
 )
@@ -217,7 +217,7 @@ class NewClusterSpec:
     survivor: MemberAssessment | None = None
     restore_point: LogRestorePoint | None = None
     replaced_cluster_id: str = ""
-    missing_companions: MissingCompanions = NO_MISSING_COMPANIONS
+    missing_files: MissingControlPlaneFiles = NO_MISSING_FILES
     manual_steps: tuple[str, ...] = ()
     is_auth_enabled: bool = False
     stale_address_keys: tuple[str, ...] = ()
@@ -307,7 +307,7 @@ def install_new_data(plan: StepList, spec: NewClusterSpec) -> None:
     plan.start_phase()
     for member in members:
         plan.add(steps.PlaceData, node=member.node, member=member.name)
-    _restore_companions(plan, spec)
+    _restore_control_plane_files(plan, spec)
 
 
 def _is_fetched_after_stop(assessment: Assessment, spec: NewClusterSpec) -> bool:
@@ -359,14 +359,14 @@ def _required_local_bytes(assessment: Assessment, spec: NewClusterSpec) -> int:
     return source_bytes + directory_bytes
 
 
-def _restore_companions(plan: StepList, spec: NewClusterSpec) -> None:
-    replaced = spec.missing_companions.replaced
+def _restore_control_plane_files(plan: StepList, spec: NewClusterSpec) -> None:
+    replaced = spec.missing_files.replaced
     plan.start_phase()
     for node in spec.membership.nodes:
-        if paths := spec.missing_companions.restorable_paths(node):
-            plan.add(steps.RestoreCompanions, node=node, paths=paths)
+        if paths := spec.missing_files.restorable_paths(node):
+            plan.add(steps.RestoreControlPlaneFiles, node=node, paths=paths)
         if files := replaced.get(node):
-            plan.add(steps.ReplaceFiles, node=node, files=files, snapshot_id=spec.missing_companions.snapshot_id)
+            plan.add(steps.ReplaceFiles, node=node, files=files, snapshot_id=spec.missing_files.snapshot_id)
 
 
 def start_members(plan: StepList, nodes: Sequence[str]) -> None:
@@ -436,7 +436,7 @@ def add_fetch_step(plan: StepList, spec: NewClusterSpec) -> None:
             "the checksums of the snapshot and the change log match, no revision is missing, and every database "
             "page is readable"
         )
-        fields |= {"moment": spec.restore_point, "title": f"{title}{password}", "check": check}
+        fields |= {"restore_point": spec.restore_point, "title": f"{title}{password}", "check": check}
     plan.add(steps.FetchSnapshot, snapshot_id=spec.source.name, **fields)
 
 

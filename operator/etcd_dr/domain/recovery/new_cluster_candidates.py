@@ -182,7 +182,7 @@ def _find_ambiguity(situation: RecoverySituation, restore: Candidate, choice: Sn
         options,
         log=log.without_mismatches(catalog.snapshots) if log is not None else None,
     )
-    selected = describe_restore_point(choice.snapshot, restore.moment)
+    selected = describe_restore_point(choice.snapshot, restore.restore_point)
     offered = by_history or Ambiguity("", (selected,), planned=selected)
     return find_moved_restore_point(offered, catalog, options, situation.past_recoveries) or by_history
 
@@ -209,7 +209,7 @@ def _rebuild_candidate(
             if member.data is None or not member.data.is_lost_on_exit
         )
         return Candidate(
-            way=RecoveryMethod.REBUILD,
+            method=RecoveryMethod.REBUILD,
             summary="rebuild the cluster from a surviving member",
             obstacle=old_cluster_preconditions.obstacle or choice.preconditions.obstacle,
             loss=_UNKNOWN_LOSS,
@@ -266,13 +266,13 @@ def _candidate_from_member(
 
     # Manual steps either remove the obstacle or prepare the nodes for the recovery.
     manual_steps = (
-        preconditions.manual_steps if preconditions.obstacle else rules.rebuild_instructions(situation, member)
+        preconditions.manual_steps if preconditions.obstacle else rules.reprovision_instructions(situation, member)
     )
 
     return Candidate(
         **preconditions.candidate_fields(),
         manual_steps=manual_steps,
-        way=RecoveryMethod.REBUILD,
+        method=RecoveryMethod.REBUILD,
         target=member.name,
         summary=f"rebuild the cluster from the data of {member.name} ({revision}){suffix}",
         warnings=warnings,
@@ -329,7 +329,7 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
         old_cluster_preconditions = NO_PRECONDITIONS if options.allow_data_loss else confirmation
     if snapshot is None:
         return Candidate(
-            way=RecoveryMethod.RESTORE,
+            method=RecoveryMethod.RESTORE,
             summary="restore the cluster from a verified snapshot",
             obstacle=old_cluster_preconditions.obstacle or choice.preconditions.obstacle,
             loss=_UNKNOWN_LOSS,
@@ -371,11 +371,11 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
     return Candidate(
         **preconditions.candidate_fields(),
         manual_steps=manual_steps,
-        way=RecoveryMethod.RESTORE,
+        method=RecoveryMethod.RESTORE,
         target=str(snapshot.id),
         named=selector_flags,
         switches=options.enabled_flags,
-        moment=restore_point,
+        restore_point=restore_point,
         summary=summary,
         warnings=_flatten_nonempty(platform_warnings, choice.warnings, choice.selection_warnings),
         selection_warnings=choice.selection_warnings,

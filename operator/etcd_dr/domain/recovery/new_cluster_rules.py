@@ -42,7 +42,7 @@ class NewClusterRules:
     def check_membership(self, membership: NewMembers) -> Preconditions:
         return membership.preconditions
 
-    def rebuild_instructions(self, situation: RecoverySituation, source: MemberAssessment) -> tuple[str, ...]:
+    def reprovision_instructions(self, situation: RecoverySituation, source: MemberAssessment) -> tuple[str, ...]:
         """Return the manual steps that prepare the nodes for a rebuild from `source`."""
         return quota_increase_steps(situation.assessment, source, situation.new_membership.nodes, situation.quota_usage)
 

@@ -138,7 +138,7 @@ def find_repeated_failure(candidate: Candidate, assessment: Assessment, recoveri
         recovery
         for recovery in since_last_success
         if recovery.failure is not None
-        and (recovery.plan.method, recovery.plan.chosen.target) == (candidate.way, candidate.target)
+        and (recovery.plan.method, recovery.plan.chosen.target) == (candidate.method, candidate.target)
         and (recovery.plan.facts.standing, recovery.plan.facts.members) == (facts.standing, facts.members)
     ]
     is_conclusive = len(attempts) > 1 or any(map(_failed_on_the_result, attempts))

@@ -219,7 +219,7 @@ class Plan(RecoveryRecord):
 
     @property
     def method(self) -> RecoveryMethod:
-        return self.chosen.way
+        return self.chosen.method
 
     @property
     def digest(self) -> Digest:

@@ -18,9 +18,9 @@ from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, QuorumStatus, StoreOwnership
 from etcd_dr.domain.recovery.candidate import (
-    NO_MISSING_COMPANIONS,
+    NO_MISSING_FILES,
     Candidate,
-    MissingCompanions,
+    MissingControlPlaneFiles,
     PlanOptions,
     RecoveryMethod,
 )
@@ -50,7 +50,7 @@ from etcd_dr.domain.recovery.steps import (
     PlanStep,
     PreflightStep,
     ReplaceFiles,
-    RestoreCompanions,
+    RestoreControlPlaneFiles,
 )
 from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.mass_deletion import has_only_plain_keys
@@ -95,8 +95,8 @@ def _block_if_uncertain(candidate: Candidate, assessment: Assessment) -> Candida
     A new cluster needs every node, except the nodes of members that the user declared lost. An unusable new
     machine blocks every method, because it may show another cluster.
     """
-    creates_cluster = candidate.way in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE)
-    changes_members = candidate.way in (RecoveryMethod.START, RecoveryMethod.REPLACE)
+    creates_cluster = candidate.method in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE)
+    changes_members = candidate.method in (RecoveryMethod.START, RecoveryMethod.REPLACE)
     nodes = {effect.node for effect in candidate.effects} if changes_members else set()
     obstacle = new_machine_obstacle(assessment) or combine_problems(
         state.uncertain_launch
@@ -108,14 +108,14 @@ def _block_if_uncertain(candidate: Candidate, assessment: Assessment) -> Candida
 
 
 def _block_if_wrong_store(candidate: Candidate, ownership: StoreOwnership, options: PlanOptions) -> Candidate:
-    is_affected = ownership.is_main_store_wrong or candidate.way is RecoveryMethod.RESTORE
+    is_affected = ownership.is_main_store_wrong or candidate.method is RecoveryMethod.RESTORE
     if not ownership.problem or not is_affected or options.allow_cluster_mismatch:
         return candidate
     return candidate.model_copy(update={"obstacle": ownership.problem, "needs": (), "because": (), "ambiguity": None})
 
 
 def _with_store_warning(candidate: Candidate, ownership: StoreOwnership) -> Candidate:
-    if not ownership.is_foreign or candidate.way is RecoveryMethod.NOTHING:
+    if not ownership.is_foreign or candidate.method is RecoveryMethod.NOTHING:
         return candidate
     return candidate.model_copy(
         update={
@@ -140,7 +140,7 @@ def _with_recommendation(candidate: Candidate, situation: RecoverySituation, *, 
 
 
 def _with_total_loss(candidate: Candidate, assessment: Assessment) -> Candidate:
-    if candidate.way not in (RecoveryMethod.START, RecoveryMethod.REPAIR, RecoveryMethod.REPLACE):
+    if candidate.method not in (RecoveryMethod.START, RecoveryMethod.REPAIR, RecoveryMethod.REPLACE):
         return candidate
     return candidate.model_copy(update={"loss": existing_cluster_loss(candidate.loss, assessment)})
 
@@ -195,11 +195,11 @@ def _recommend_with_quorum(assessment: Assessment, ready: Sequence[Candidate]) -
     4. Make other repairs.
     5. Replace other members.
     """
-    alarms = [c for c in ready if c.way is RecoveryMethod.REPAIR and c.target in ALARM_CAUSES]
+    alarms = [c for c in ready if c.method is RecoveryMethod.REPAIR and c.target in ALARM_CAUSES]
     # If it is unclear which cluster is the right one, a new member could join the wrong cluster.
     is_unambiguous = all(is_stray_member(assessment, rival) for rival in assessment.foreign_members)
     required_replacements = [
-        c for c in ready if c.way is RecoveryMethod.REPLACE and is_unambiguous and _must_be_replaced(assessment, c)
+        c for c in ready if c.method is RecoveryMethod.REPLACE and is_unambiguous and _must_be_replaced(assessment, c)
     ]
     by_priority = [
         _find_candidate(ready, RecoveryMethod.NOTHING),
@@ -222,7 +222,7 @@ def _must_be_replaced(assessment: Assessment, candidate: Candidate) -> bool:
 
 
 def _find_candidate(candidates: Sequence[Candidate], method: RecoveryMethod) -> Candidate | None:
-    return next((c for c in candidates if c.way is method), None)
+    return next((c for c in candidates if c.method is method), None)
 
 
 def choose_candidate(candidates: Sequence[Candidate], options: PlanOptions, *, assessment: Assessment) -> Candidate:
@@ -231,7 +231,7 @@ def choose_candidate(candidates: Sequence[Candidate], options: PlanOptions, *, a
     Selecting a snapshot implies the restore method. Raises NothingPossible if no matching candidate is ready to run.
     """
     method = options.method or (RecoveryMethod.RESTORE if options.selector is not None else None)
-    matching = [c for c in candidates if method in (None, c.way) and options.member in ("", c.target)]
+    matching = [c for c in candidates if method in (None, c.method) and options.member in ("", c.target)]
     is_requested = method is not None or bool(options.member)
     eligible = [c for c in matching if (c.is_ready if is_requested else c.is_recommended)]
     if eligible:
@@ -239,7 +239,7 @@ def choose_candidate(candidates: Sequence[Candidate], options: PlanOptions, *, a
     if not matching and options.member:
         _reject_ineligible_member(candidates, method, options.member, cluster=assessment.cluster)
     raise build_no_method_error(
-        matching or [c for c in candidates if method in (None, c.way)], assessment, is_requested=is_requested
+        matching or [c for c in candidates if method in (None, c.method)], assessment, is_requested=is_requested
     )
 
 
@@ -258,10 +258,10 @@ def build_no_method_error(
 
     method_hints = [_method_hint(c, stated=problem) for c in candidates if c.command]
     obstacles = dict.fromkeys(
-        f"The {c.way} method cannot be used: {c.obstacle}"
+        f"The {c.method} method cannot be used: {c.obstacle}"
         for c in candidates
         if c.obstacle
-        and c.way is not RecoveryMethod.NOTHING
+        and c.method is not RecoveryMethod.NOTHING
         and c.obstacle not in problem
         and assessment.reason not in c.obstacle
     )
@@ -277,9 +277,9 @@ def build_no_method_error(
         *(f"Manual step: {step}" for step in manual_steps),
     )
     error = NothingPossible(problem_summary(problem), subject=assessment.cluster, next_step=next_step)
-    error.ways = [
+    error.methods = [
         {
-            "way": c.way.value,
+            "way": c.method.value,
             "target": c.target,
             "command": c.command,
             "loses": c.loss.text,
@@ -310,7 +310,7 @@ def _method_hint(candidate: Candidate, *, stated: str) -> str:
 
 
 def _method_label(candidate: Candidate) -> str:
-    return f"{candidate.way} method ({candidate.target})" if candidate.target else f"{candidate.way} method"
+    return f"{candidate.method} method ({candidate.target})" if candidate.target else f"{candidate.method} method"
 
 
 def _explain_no_recommendation(assessment: Assessment, candidates: Sequence[Candidate]) -> str:
@@ -334,7 +334,7 @@ def _explain_no_recommendation(assessment: Assessment, candidates: Sequence[Cand
 def _reject_ineligible_member(
     candidates: Sequence[Candidate], method: RecoveryMethod | None, member: str, *, cluster: str
 ) -> None:
-    eligible = [c for c in candidates if c.way is method and c.target]
+    eligible = [c for c in candidates if c.method is method and c.target]
     if method is None or (eligible and method not in (RecoveryMethod.REPLACE, RecoveryMethod.REBUILD)):
         return
     names = "; ".join(
@@ -355,7 +355,7 @@ def build_plan(
     *,
     origin: PlanOrigin,
     alternatives: Sequence[Candidate] = (),
-    lost_files: MissingCompanions = NO_MISSING_COMPANIONS,
+    lost_files: MissingControlPlaneFiles = NO_MISSING_FILES,
 ) -> Plan:
     """Build the recovery plan for a candidate returned by `propose_candidates` with the same inputs.
 
@@ -366,7 +366,7 @@ def build_plan(
     is_store_available = situation.catalog.value is not None
     if not candidate.is_possible:
         raise NothingPossible(
-            f"the {candidate.way} method cannot be used: {problem_summary(candidate.obstacle)}",
+            f"the {candidate.method} method cannot be used: {problem_summary(candidate.obstacle)}",
             subject=assessment.cluster,
             next_step=hint(
                 problem_advice(candidate.obstacle),
@@ -374,7 +374,7 @@ def build_plan(
                 ShellCommand(f"etcd-dr recover assess --cluster {assessment.cluster}"),
             ),
         )
-    if candidate.way is RecoveryMethod.NOTHING:
+    if candidate.method is RecoveryMethod.NOTHING:
         raise UsageError(
             "the cluster is healthy and does not need recovery",
             subject=assessment.cluster,
@@ -385,7 +385,7 @@ def build_plan(
         )
 
     new_cluster = None
-    creates_cluster = candidate.way in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE)
+    creates_cluster = candidate.method in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE)
     if creates_cluster and assessment.server is None:
         new_cluster = _define_new_cluster(situation, candidate, token=origin.token, lost_files=lost_files)
 
@@ -419,7 +419,7 @@ def build_plan(
         chosen=candidate.model_copy(update={"named": ""}),  # This field is not stored.
         refused=tuple(other.model_copy(update={"named": ""}) for other in alternatives),
         facts=extract_plan_facts(
-            assessment, snapshot_id=candidate.target if candidate.way is RecoveryMethod.RESTORE else ""
+            assessment, snapshot_id=candidate.target if candidate.method is RecoveryMethod.RESTORE else ""
         ),
         highest_revision_seen=assessment.highest_observed_revision,
         snapshot_hash=rules.expected_snapshot_hash(situation, candidate),
@@ -427,7 +427,7 @@ def build_plan(
         expected=new_cluster.expected if new_cluster else None,
         steps=tuple(steps),
         afterwards=(
-            *lost_files.manual_steps(_nodes_with_step(steps, RestoreCompanions)),
+            *lost_files.manual_steps(_nodes_with_step(steps, RestoreControlPlaneFiles)),
             *_restart_advice(steps),
             *rules.follow_up.cleanup_tasks(steps, origin.recovery_id),
             *_backup_advice(
@@ -477,13 +477,13 @@ def _restart_advice(steps: Sequence[PlanStep]) -> Iterator[str]:
 
 
 def _define_new_cluster(
-    situation: RecoverySituation, candidate: Candidate, *, token: str, lost_files: MissingCompanions
+    situation: RecoverySituation, candidate: Candidate, *, token: str, lost_files: MissingControlPlaneFiles
 ) -> NewClusterSpec:
     assessment = situation.assessment
     planned = situation.new_membership
     snapshots = situation.snapshots
     no_bump = situation.options.no_bump
-    if candidate.way is RecoveryMethod.REBUILD:
+    if candidate.method is RecoveryMethod.REBUILD:
         survivor = assessment.member(candidate.target)
         source = survivor_source(survivor)
         snapshot = snapshots[-1] if snapshots else None
@@ -498,14 +498,14 @@ def _define_new_cluster(
                 subject=assessment.cluster,
                 next_step=hint("Start again:", ShellCommand("etcd-dr restore")),
             )
-        source = snapshot_source(snapshot, candidate.moment)
+        source = snapshot_source(snapshot, candidate.restore_point)
 
     highest = assessment.highest_observed_revision
     # A survivor's revision may be unknown. The bump then equals the target revision.
     revision = source.revision or 0
     bump = bump_for(revision, highest_seen=highest, snapshots=snapshots, until=assessment.assessed_at)
     # A restore of a cluster that has quorum takes a safety snapshot first.
-    discards_live_data = assessment.has_quorum and candidate.way is RecoveryMethod.RESTORE and candidate.named
+    discards_live_data = assessment.has_quorum and candidate.method is RecoveryMethod.RESTORE and candidate.named
     return NewClusterSpec(
         source=source,
         membership=planned,
@@ -514,11 +514,11 @@ def _define_new_cluster(
         lowest_revision=revision if no_bump else max(revision, highest or 0),
         etcdutl_minor=situation.rebuild_compatibility.minor,
         survivor=survivor,
-        restore_point=candidate.moment,
+        restore_point=candidate.restore_point,
         replaced_cluster_id=format_etcd_id(assessment.cluster_id)
         if discards_live_data and assessment.cluster_id is not None
         else "",
-        missing_companions=lost_files,
+        missing_files=lost_files,
         manual_steps=candidate.manual_steps,
         is_auth_enabled=snapshot is not None and snapshot.manifest.database.auth_enabled,
         stale_address_keys=snapshot.expects.left.addresses

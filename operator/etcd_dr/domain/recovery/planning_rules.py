@@ -12,7 +12,7 @@ from etcd_dr.domain.nodes.owners import OwningController
 from etcd_dr.domain.platforms import load_implementation
 from etcd_dr.domain.recovery.api_server_coverage import with_api_server_coverage
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
-from etcd_dr.domain.recovery.candidate import Candidate, MissingCompanions, RecoveryMethod
+from etcd_dr.domain.recovery.candidate import Candidate, MissingControlPlaneFiles, RecoveryMethod
 from etcd_dr.domain.recovery.follow_up import FollowUpRules
 from etcd_dr.domain.recovery.histories import diverged_members
 from etcd_dr.domain.recovery.losses import NO_LOSS
@@ -71,7 +71,7 @@ class PlanningRules:
         if situation.options.method is not RecoveryMethod.RESERVE:
             return candidates, recommended
         obstacle = "this method applies only to etcd in a StatefulSet, and no StatefulSet pods were found"
-        unsupported = Candidate(way=RecoveryMethod.RESERVE, summary=RESERVE_SUMMARY, obstacle=obstacle, loss=NO_LOSS)
+        unsupported = Candidate(method=RecoveryMethod.RESERVE, summary=RESERVE_SUMMARY, obstacle=obstacle, loss=NO_LOSS)
         return [unsupported, *candidates], recommended
 
     def with_warnings(self, candidate: Candidate, assessment: Assessment) -> Candidate:
@@ -86,10 +86,10 @@ class PlanningRules:
         plan_new_cluster(plan, spec)
 
     def plan_existing_cluster(
-        self, plan: StepList, situation: RecoverySituation, candidate: Candidate, lost_files: MissingCompanions
+        self, plan: StepList, situation: RecoverySituation, candidate: Candidate, lost_files: MissingControlPlaneFiles
     ) -> None:
         """Add the steps of any method that keeps the cluster."""
-        if candidate.way is RecoveryMethod.REPLACE:
+        if candidate.method is RecoveryMethod.REPLACE:
             plan_replacement(plan, candidate, lost_files)
         else:
             plan_start_or_repair(plan, candidate)
@@ -103,10 +103,10 @@ class PlanningRules:
         assessment = situation.assessment
         if assessment.has_quorum or assessment.data_conflict or assessment.cluster_id is None:
             return None
-        if candidate.way is RecoveryMethod.REBUILD:
+        if candidate.method is RecoveryMethod.REBUILD:
             if assessment.member(candidate.target).verdict is MemberVerdict.FOREIGN:
                 return None
-        elif candidate.way not in (RecoveryMethod.START, RecoveryMethod.REPAIR) or diverged_members(assessment):
+        elif candidate.method not in (RecoveryMethod.START, RecoveryMethod.REPAIR) or diverged_members(assessment):
             return None
         catalog = situation.catalog.value
         relevant = [s for s in situation.snapshots if catalog is not None and not catalog.timeline.is_irrelevant(s)]

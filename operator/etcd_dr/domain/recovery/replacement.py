@@ -27,7 +27,7 @@ from etcd_dr.domain.recovery.assessment_rules import format_command
 from etcd_dr.domain.recovery.candidate import (
     NO_PRECONDITIONS,
     Candidate,
-    MissingCompanions,
+    MissingControlPlaneFiles,
     NodeEffect,
     PlanOptions,
     Preconditions,
@@ -58,7 +58,9 @@ def replacement_candidates(assessment: Assessment, rates: RestoreRates, options:
     """
     if assessment.has_quorum and assessment.access_problem:  # A member that cannot be checked may be healthy.
         summary = "replace failed members one at a time"
-        yield Candidate(way=RecoveryMethod.REPLACE, summary=summary, obstacle=assessment.access_problem, loss=NO_LOSS)
+        yield Candidate(
+            method=RecoveryMethod.REPLACE, summary=summary, obstacle=assessment.access_problem, loss=NO_LOSS
+        )
         return
 
     # A learner is replaced first, because it prevents other members from joining. The leader is replaced last,
@@ -82,7 +84,7 @@ def replacement_candidates(assessment: Assessment, rates: RestoreRates, options:
     yield from sorted(candidates, key=lambda c: (c.target not in voters, not c.is_possible, c.target))
     if not members and not covered:
         yield Candidate(
-            way=RecoveryMethod.REPLACE,
+            method=RecoveryMethod.REPLACE,
             summary="replace failed members one at a time",
             obstacle="no member needs to be replaced",
             loss=NO_LOSS,
@@ -146,7 +148,7 @@ def _build_candidate(
     seconds = rates.stop_seconds + rates.serve_seconds(keys=None) + database_bytes / rates.place_bytes_per_second
     return Candidate(
         **terms.candidate_fields(),
-        way=RecoveryMethod.REPLACE,
+        method=RecoveryMethod.REPLACE,
         target=",".join(m.name for m in members),
         summary=f"{removal}{action} ({subject} joins as an empty learner and is promoted after it catches up)",
         reasons=tuple(m.evidence[-1] for m in members if m.evidence),
@@ -375,7 +377,7 @@ def _version_obstacle(assessment: Assessment, member: MemberAssessment) -> str:
     )
 
 
-def plan_replacement(plan: StepList, candidate: Candidate, lost_files: MissingCompanions) -> None:
+def plan_replacement(plan: StepList, candidate: Candidate, lost_files: MissingControlPlaneFiles) -> None:
     replacement = ReplacementSteps(plan, candidate)
     replacement.add_preflight()
     replacement.prepare_cluster()
@@ -411,7 +413,7 @@ class ReplacementSteps:
         for member in self._removed_first:
             _stop_and_remove(self._plan, member, through=self.others)
 
-    def add_learner(self, member: MemberAssessment, lost_files: MissingCompanions) -> None:
+    def add_learner(self, member: MemberAssessment, lost_files: MissingControlPlaneFiles) -> None:
         """Add the steps that turn the member into a learner with no data, and restore the missing files of its node."""
         plan = self._plan
         node = member.node
@@ -421,7 +423,7 @@ class ReplacementSteps:
         plan.add_on_nodes(steps.SetDataAside, [node])
         plan.add(steps.AddLearner, member=name, peer_urls=self._initial_cluster(member)[name])
         if paths := lost_files.restorable_paths(node):
-            plan.add_on_nodes(steps.RestoreCompanions, [node], paths=paths)
+            plan.add_on_nodes(steps.RestoreControlPlaneFiles, [node], paths=paths)
         if files := lost_files.replaced.get(node):
             plan.add_on_nodes(steps.ReplaceFiles, [node], files=files, snapshot_id=lost_files.snapshot_id)
 

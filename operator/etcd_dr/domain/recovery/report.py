@@ -117,7 +117,7 @@ class RecoveryReport(RecoveryRecord):
     version: Literal[1] = 1
     recovery_id: str
     cluster: str
-    way: str
+    method: str = Field(alias="way")
     target: str = ""
     state: str
     plan_digest: str
@@ -201,7 +201,7 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     return RecoveryReport(
         recovery_id=plan.recovery_id,
         cluster=plan.cluster,
-        way=plan.method.value,
+        method=plan.method.value,
         target=plan.chosen.target,
         state=progress.state.value,
         plan_digest=str(plan.digest),
@@ -393,7 +393,7 @@ def _format_summary(report: RecoveryReport) -> str:
     finished = f" at {format_timestamp(report.ended_at)}" if report.ended_at is not None else ""
     unrecovered = f" (not yet recovered: {', '.join(report.still_out)})" if report.still_out else ""
     state = report.state.replace("under-way", "in progress")
-    method_line = f"- Method: {report.way} {report.target}".rstrip()
+    method_line = f"- Method: {report.method} {report.target}".rstrip()
     return (
         f"- State: {state}{finished}{unrecovered}\n"
         f"{method_line}\n"

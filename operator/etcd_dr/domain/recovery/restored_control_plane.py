@@ -8,7 +8,7 @@ from datetime import datetime
 
 from etcd_dr.domain.kubernetes_version import is_same_version, minor_releases, sorted_versions
 from etcd_dr.domain.objects.components import ClusterComponents
-from etcd_dr.domain.snapshots.companions import CompanionFile, parse_name
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile, parse_name
 
 ETCD = "etcd"
 
@@ -21,7 +21,7 @@ class RestoredControlPlane:
     kubernetes_versions: tuple[str, ...]
     etcd_versions: tuple[str, ...] = ()
     components: ClusterComponents = field(default_factory=ClusterComponents)
-    files: Sequence[CompanionFile] = ()
+    files: Sequence[ControlPlaneFile] = ()
 
     @property
     def etcd_minors(self) -> tuple[str, ...]:

@@ -71,7 +71,7 @@ def no_action_candidate(assessment: Assessment) -> Candidate:
     if not obstacle and not assessment.has_quorum:
         obstacle = assessment.access_problem or f"the cluster does not have quorum; {assessment.reason}"
     return Candidate(
-        way=RecoveryMethod.NOTHING,
+        method=RecoveryMethod.NOTHING,
         summary="do nothing, because the cluster is available",
         reasons=(assessment.reason,),
         obstacle=obstacle or assessment.data_conflict or "; ".join(problems),
@@ -107,7 +107,7 @@ def start_candidate(assessment: Assessment, rates: RestoreRates) -> Candidate:
     start_etcd = load_advice(assessment.platform).start_etcd
     return Candidate(
         **terms.candidate_fields(),
-        way=RecoveryMethod.START,
+        method=RecoveryMethod.START,
         target=",".join(m.name for m in members),
         summary=summary,
         reasons=(*(m.evidence[-1] for m in members if m.evidence), *([history] if history else [])),
@@ -300,7 +300,7 @@ def repair_candidates(assessment: Assessment, rates: RestoreRates) -> Iterator[C
     ]
     yield from candidates or [
         Candidate(
-            way=RecoveryMethod.REPAIR,
+            method=RecoveryMethod.REPAIR,
             summary="fix the problem that prevents members from running",
             obstacle="no repairable problem was found (checked certificates, disk space, quota and manifests)",
             loss=NO_LOSS,
@@ -316,7 +316,7 @@ def alarm_repairs(assessment: Assessment, rates: RestoreRates) -> Iterator[Candi
         database_bytes = sum(m.database_bytes or 0 for m in responding)
         warnings = _probe_warnings(responding)
         yield Candidate(
-            way=RecoveryMethod.REPAIR,
+            method=RecoveryMethod.REPAIR,
             target=Cause.NO_SPACE.value,
             summary="free database space: compact, defragment each member in turn, and disarm the NOSPACE alarm",
             reasons=("the database has reached its quota, so etcd rejects all writes", *warnings),
@@ -336,7 +336,7 @@ def alarm_repairs(assessment: Assessment, rates: RestoreRates) -> Iterator[Candi
     alarmed = [m for m in responding if "CORRUPT" in m.alarms]
     if alarmed and all(m.cause is Cause.FALSE_CORRUPT for m in alarmed):
         yield Candidate(
-            way=RecoveryMethod.REPAIR,
+            method=RecoveryMethod.REPAIR,
             target=Cause.FALSE_CORRUPT.value,
             summary="disarm the false CORRUPT alarm",
             reasons=tuple(m.evidence[-1] for m in alarmed),
@@ -377,7 +377,7 @@ def _address_repairs(assessment: Assessment, rates: RestoreRates) -> Iterator[Ca
     if moved := _voters_with_new_address(assessment):
         has_quorum = assessment.has_quorum
         yield Candidate(
-            way=RecoveryMethod.REPAIR,
+            method=RecoveryMethod.REPAIR,
             target=Cause.ADDRESS_CHANGED.value,
             summary=f"update the peer URL of {_join_names(moved)} in the member list",
             reasons=tuple(member.evidence[-1] for member in moved),
@@ -402,7 +402,7 @@ def _manual_repairs(assessment: Assessment) -> Iterator[Candidate]:
     for cause in dict.fromkeys(m.cause for m in needs_repair):
         members = [m for m in needs_repair if m.cause is cause]
         yield Candidate(
-            way=RecoveryMethod.REPAIR,
+            method=RecoveryMethod.REPAIR,
             target=cause.value,
             summary=f"repair {_join_names(members)} ({cause_label(cause)}), then start the stopped members",
             reasons=tuple(m.evidence[-1] for m in members if m.evidence),
@@ -439,7 +439,7 @@ def plan_start_or_repair(plan: StepList, candidate: Candidate) -> None:
 def recover_members(plan: StepList, candidate: Candidate) -> tuple[list[MemberAssessment], list[MemberAssessment]]:
     """Add the steps that repair, start and verify the members. Return the started members and all serving members."""
     assessment = plan.assessment
-    cause = Cause(candidate.target) if candidate.way is RecoveryMethod.REPAIR else Cause.NONE
+    cause = Cause(candidate.target) if candidate.method is RecoveryMethod.REPAIR else Cause.NONE
     plan.add(steps.Preflight)
     if cause is Cause.NO_SPACE:
         plan.clear_nospace_alarm(assessment.reachable_members)

@@ -109,7 +109,7 @@ def _step_statuses(plan: Plan, entries: Sequence[JournalEntry], progress: Journa
 def _next_commands(recovery_id: str, state: RecoveryState) -> tuple[str, ...]:
     resume = f"etcd-dr recover resume {recovery_id}"
     abort = f"etcd-dr recover abort {recovery_id}"
-    if state in (RecoveryState.NEW, RecoveryState.UNDER_WAY):
+    if state in (RecoveryState.NEW, RecoveryState.IN_PROGRESS):
         return (resume, abort)
     return (abort,) if state is RecoveryState.ABORTING else ()
 

@@ -62,7 +62,7 @@ class PlanStep(BaseModel):
     defaults may contain placeholders such as `{node}`, which are filled in from `placeholder_values`.
     """
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
+    model_config = ConfigDict(frozen=True, extra="forbid", validate_by_name=True, serialize_by_alias=True)
 
     shares_phase: ClassVar[bool] = False
     """Whether the step runs in parallel with the other steps of the current phase instead of starting a new phase."""
@@ -152,7 +152,7 @@ class Preflight(PreflightStep):
 class FetchSnapshot(PlanStep):
     """Download and decrypt the snapshot, then verify its digests, trailer, structure and HashKV.
 
-    If `moment` is set, the step also replays the change log up to that restore point. In that case, the hash of the
+    If `restore_point` is set, the step also replays the change log up to that restore point. In that case, the hash of the
     resulting database is not known in advance.
     """
 
@@ -165,7 +165,7 @@ class FetchSnapshot(PlanStep):
         "recorded hash"
     )
     snapshot_id: str
-    moment: LogRestorePoint | None = Field(default=None, exclude_if=lambda value: value is None)
+    restore_point: LogRestorePoint | None = Field(default=None, exclude_if=lambda value: value is None, alias="moment")
     fits_login: bool = PASSWORD_RESET_FIELD
 
 
@@ -345,7 +345,7 @@ class PlaceData(NodeStep):
         return self.member
 
 
-class RestoreCompanions(NodeStep):
+class RestoreControlPlaneFiles(NodeStep):
     """Restore the control-plane files that are missing on a node. Existing files are never overwritten."""
 
     activity = StepActivity(Purpose.INSTALL, "restore files")
@@ -701,7 +701,7 @@ CommonStep = (
     | CopyData
     | SetDataAside
     | PlaceData
-    | RestoreCompanions
+    | RestoreControlPlaneFiles
     | ReplaceFiles
     | StartEtcd
     | AwaitJoined

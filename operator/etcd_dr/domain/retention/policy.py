@@ -6,7 +6,7 @@ These snapshots are kept regardless of the policy:
 - Every snapshot taken after the latest verified snapshot. If no snapshot is verified, nothing is removed.
 - The snapshots used by the last successful drill, the last complete drill, the last decryption and the last dry run.
   Their records are the only evidence that a recovery works.
-- The snapshots with the newest control-plane files that a rebuild needs (`domain/snapshots/file_sources.py`).
+- The snapshots with the newest control-plane files that reprovisioning needs (`domain/snapshots/file_sources.py`).
 - The last verified snapshot before each change of the Kubernetes version, for `UPGRADE_PROTECTION`.
 - The safety snapshot of each rollback, for `SAFETY_SNAPSHOT_PROTECTION`.
 - Pinned snapshots, and snapshots whose manifest belongs to a different cluster.
@@ -78,7 +78,7 @@ class RetentionReasonCode(StrEnum):
     RESTORE_POINT = "safety.restore_point"
     NEWER_THAN_VERIFIED = "safety.newer_than_proven"
     EVIDENCE = "safety.evidence"
-    REBUILD_FILES = "safety.rebuild_files"
+    REPROVISION_FILES = "safety.rebuild_files"
     BEFORE_UPGRADE = "safety.before_upgrade"
     ROLLBACK = "safety.rollback"
     PINNED = "safety.pinned"
@@ -324,17 +324,19 @@ def _decide_group(
     for snapshot in eligible:
         reasons[snapshot.summary.id] += [reason for rule in rules if (reason := rule(snapshot))]
     decisions = [_decision(snapshot, reasons[snapshot.summary.id]) for snapshot in reversed(snapshots)]
-    return _with_rebuild_files(decisions, eligible[::-1])
+    return _with_reprovision_files(decisions, eligible[::-1])
 
 
-def _with_rebuild_files(
+def _with_reprovision_files(
     decisions: Sequence[RetentionDecision], eligible: Sequence[Snapshot]
 ) -> list[RetentionDecision]:
     needed = snapshots_with_needed_files(
         eligible, kept=(decision.snapshot for decision in decisions if decision.is_kept)
     )
     needed -= {decision.snapshot.summary.id for decision in decisions if decision.is_kept}
-    reason = RetentionReason(RetentionReasonCode.REBUILD_FILES, "has the newest control-plane files for a rebuild")
+    reason = RetentionReason(
+        RetentionReasonCode.REPROVISION_FILES, "has the newest control-plane files for reprovisioning"
+    )
     return [
         _with_reason(decision, reason if decision.snapshot.summary.id in needed else None) for decision in decisions
     ]

@@ -11,7 +11,7 @@ from typing import ClassVar, NamedTuple
 
 from etcd_dr.domain.nodes.keys import NodeFingerprints, fingerprint_node_files
 from etcd_dr.domain.platforms import load_implementation
-from etcd_dr.domain.snapshots.companions import CompanionFile
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
 from etcd_dr.domain.snapshots.manifest import Manifest, SourceFacts, TopologyMember
 from etcd_dr.hints import ShellCommand, hint
 
@@ -51,7 +51,7 @@ class BackupRules:
         """Return whether a file adjusts a service on one machine. Such a file is restored only by its path."""
         return False
 
-    def api_server_certificate(self, files: Sequence[CompanionFile]) -> str | None:
+    def api_server_certificate(self, files: Sequence[ControlPlaneFile]) -> str | None:
         """Return the path of the API server's certificate on the nodes that `files` come from, if it is known."""
         return None
 

@@ -22,7 +22,7 @@ from itertools import takewhile
 from operator import attrgetter
 from typing import Literal
 
-from pydantic import AwareDatetime
+from pydantic import AwareDatetime, Field
 
 from etcd_dr.domain.clock_skew import MAX_SYNCED_CLOCK_SKEW, is_in_future
 from etcd_dr.domain.digest import Digest
@@ -139,7 +139,7 @@ class RemovedSnapshot(StoredRecord):
     was_vouched_for: bool = True
     """False if trusted signers were configured and the snapshot had no trusted signature. In that case, it did not
     count as verified."""
-    proofs: tuple[PastVerification, ...] = ()
+    verifications: tuple[PastVerification, ...] = Field(default=(), alias="proofs")
     recorded_after: int | None = None
     """The revision after which the change log was verified against this snapshot.
 

@@ -21,7 +21,7 @@ IDENTITY_FILES = (
 
 
 class FileCoverage(IntEnum):
-    """How much of a rebuild on blank machines the files cover."""
+    """How much of reprovisioning the files cover."""
 
     NONE = 0
     OTHER_FILES = 1
@@ -80,4 +80,6 @@ def has_etcd_service(manifest: Manifest) -> bool:
 
 
 def _file_names(manifest: Manifest) -> list[str]:
-    return [entry.name for entry in manifest.companions.files] if manifest.companions is not None else []
+    return (
+        [entry.name for entry in manifest.control_plane_files.files] if manifest.control_plane_files is not None else []
+    )

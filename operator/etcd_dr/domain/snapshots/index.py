@@ -54,6 +54,11 @@ class IndexEntry(NamedTuple):
 
 
 _ENTRIES = TypeAdapter(list[IndexEntry])
+_SUMMARY_ALIASES = {
+    "control_plane_files_bytes": "companions_bytes",
+    "control_plane_files_recipients": "companions_recipients",
+}
+"""The names that these fields of `SnapshotSummary` have in the schema fingerprint."""
 
 
 class BlockSizes(StoredRecord):
@@ -224,10 +229,12 @@ def _schema_names(annotation: Any) -> Iterator[str]:
         return
     if issubclass(annotation, StoredRecord):
         fields = get_annotations(annotation, eval_str=True)  # Excludes the attributes of pydantic's base class.
+        aliases = {name: field.alias for name, field in annotation.model_fields.items() if field.alias}
     else:
         fields = get_type_hints(annotation)
+        aliases = _SUMMARY_ALIASES
     for name, field_type in fields.items():
-        yield name
+        yield aliases.get(name, name)
         yield from _schema_names(field_type)
 
 

@@ -15,7 +15,7 @@ from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
 from etcd_dr.domain.nodes.kms import KmsProvider
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, companion_name, parse_name
+from etcd_dr.domain.snapshots.control_plane_files import LOCAL, ControlPlaneFile, control_plane_file_name, parse_name
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
 from etcd_dr.hints import ShellCommand, hint
 
@@ -26,7 +26,7 @@ _KEY_FILE_NAME = re.compile(r"/enc(ryption)?([-_]provider)?([-_]config(uration)?
 _KEY_FILE_FLAG = re.compile(rb"--encryption-provider-config[= ]['\"]?(/[^\s'\",]+)")
 
 
-def is_key_file(file: CompanionFile) -> bool:
+def is_key_file(file: ControlPlaneFile) -> bool:
     """Return whether the file's content or name indicates that it is an EncryptionConfiguration.
 
     The name is checked so that the file is still recognized if its content has been overwritten.
@@ -61,12 +61,12 @@ def _mappings_in(document: object, name: str) -> list[Mapping[str, Any]]:
     return [item for item in items if isinstance(item, dict)] if isinstance(items, list) else []
 
 
-def key_files_in_use(files: Iterable[CompanionFile]) -> frozenset[str]:
+def key_files_in_use(files: Iterable[ControlPlaneFile]) -> frozenset[str]:
     names = set()
     for file in files:
         for path in _KEY_FILE_FLAG.findall(file.body):
             try:
-                names.add(companion_name(parse_name(file.name)[0], path.decode()))
+                names.add(control_plane_file_name(parse_name(file.name)[0], path.decode()))
             except ValueError:
                 continue
     return frozenset(names)
@@ -150,7 +150,7 @@ def _key_recovery_hint(working_file: str | None, others: Iterable[Manifest]) -> 
     if working_file is not None:
         return f"{_display_name(working_file)} decrypts all sampled objects. {instructions}"
     for other in others:
-        stored = {file.name for file in other.companions.files} if other.companions else set()
+        stored = {file.name for file in other.control_plane_files.files} if other.control_plane_files else set()
         if any(trial.decrypts_all and trial.name in stored for trial in other.key_files):
             return hint(
                 f"Snapshot {other.id} contains a working file that decrypted all objects sampled from that snapshot. "

@@ -125,7 +125,7 @@ def plugin_of(recipient: str) -> str:
     return match[1].lower() if match else ""
 
 
-class CompanionEntry(StoredRecord):
+class ControlPlaneFileEntry(StoredRecord):
     """The metadata of one control-plane file. `mode` contains its permission bits as an integer."""
 
     name: str
@@ -134,14 +134,14 @@ class CompanionEntry(StoredRecord):
     mode: int = Field(default=0o600, ge=0, le=0o777)
 
 
-class MissingCompanion(StoredRecord):
+class MissingControlPlaneFile(StoredRecord):
     """A configured control-plane file that could not be read."""
 
     name: str
     reason: str
 
 
-class CompanionsFacts(StoredRecord):
+class ControlPlaneFilesFacts(StoredRecord):
     """The metadata of the `companions` object, which contains a tar archive of the control-plane files."""
 
     plain_digest: Digest
@@ -149,8 +149,8 @@ class CompanionsFacts(StoredRecord):
     stored_digest: Digest
     stored_size_bytes: NonNegativeInt
     stages: tuple[StageFacts, ...]
-    files: Annotated[tuple[CompanionEntry, ...], AfterValidator(share_if_equal)]
-    missing: tuple[MissingCompanion, ...] = ()
+    files: Annotated[tuple[ControlPlaneFileEntry, ...], AfterValidator(share_if_equal)]
+    missing: tuple[MissingControlPlaneFile, ...] = ()
 
     @property
     def is_encrypted(self) -> bool:
@@ -334,7 +334,7 @@ class Manifest(StoredRecord):
     """The term of the cluster's lease when the snapshot was taken, or None if no lease was used."""
     labels: Mapping[str, str] = Field(default_factory=dict)
     """Labels that the user or an import added."""
-    companions: CompanionsFacts | None = None
+    control_plane_files: ControlPlaneFilesFacts | None = Field(default=None, alias="companions")
     """The control-plane files, or None if the snapshot has no control-plane files."""
     key_files: tuple[KeyFileTrial, ...] = ()
     """The results of testing the API server's encryption key files against the encrypted objects. Empty if there was no
@@ -361,7 +361,7 @@ class Manifest(StoredRecord):
     """The result of comparing the change log with this snapshot, or None if this process recorded no change log."""
     usage: StoredUsage | None = Field(default=None, exclude_if=lambda value: value is None)
     """The database usage by key prefix, or None if an earlier release took the snapshot."""
-    proofs_at_commit: Mapping[str, dict[str, Any]] = Field(default_factory=dict)
+    verifications_at_commit: Mapping[str, dict[str, Any]] = Field(default_factory=dict, alias="proofs_at_commit")
     """Copies of the verification results that were written before the manifest, keyed by object name.
 
     They allow snapshots to be listed without reading those objects. Each result is parsed only when it is used, because

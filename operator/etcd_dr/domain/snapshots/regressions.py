@@ -36,7 +36,7 @@ def find_regressions(snapshots: Sequence[Snapshot]) -> Iterator[Finding]:
     )
     recent = snapshots[first:]
     yield from _check_alarms(newest.manifest)
-    yield from _check_companions(recent, newest)
+    yield from _check_control_plane_files(recent, newest)
     yield from _check_fault_tolerance(recent, newest)
     yield from _check_authentication(recent[0].manifest, newest.manifest)
     yield from _check_encryption(recent)
@@ -69,19 +69,23 @@ def find_history_break(timeline: Timeline) -> Iterator[Finding]:
         yield Finding("cluster.began_anew", Severity.WARNING, entry.description, next_step)
 
 
-def _check_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[Finding]:
+def _check_control_plane_files(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[Finding]:
     """Report control-plane files that were backed up earlier but are missing from the newest snapshot.
 
     The comparison ignores node names, because nodes can be replaced.
     """
     if get_backup_rules(newest.summary.source_kind).may_omit_files(recent[0].manifest):
         return
-    if _companion_names(recent[0].manifest) <= _companion_names(newest.manifest):
+    if _control_plane_file_names(recent[0].manifest) <= _control_plane_file_names(newest.manifest):
         return
-    before = _companions_by_path(recent[0].manifest)
-    companions = newest.manifest.companions
-    reported = {_normalize_path(file.name) for file in companions.missing} if companions is not None else set()
-    lost = before.keys() - _companions_by_path(newest.manifest).keys() - reported
+    before = _control_plane_files_by_path(recent[0].manifest)
+    control_plane_files = newest.manifest.control_plane_files
+    reported = (
+        {_normalize_path(file.name) for file in control_plane_files.missing}
+        if control_plane_files is not None
+        else set()
+    )
+    lost = before.keys() - _control_plane_files_by_path(newest.manifest).keys() - reported
     if not lost:
         return
     names = sorted(before[path] for path in lost)
@@ -89,10 +93,10 @@ def _check_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[
     last = next(
         snapshot
         for snapshot in reversed(recent)
-        if snapshot.is_verified and lost <= _companions_by_path(snapshot.manifest).keys()
+        if snapshot.is_verified and lost <= _control_plane_files_by_path(snapshot.manifest).keys()
     )
-    # If the remaining files are sufficient for a rebuild, the other keys are those that kubeadm issues for each node.
-    is_sufficient = newest.expects is not None and newest.expects.rebuild == ()
+    # If the remaining files are sufficient for reprovisioning, the other keys are those that kubeadm issues for each node.
+    is_sufficient = newest.expects is not None and newest.expects.reprovision == ()
     has_lost_keys = any(name.endswith(".key") for name in names) and not is_sufficient
     next_step = "Check that the files still exist on the nodes and are listed under `control_plane_files`."
     if not last.is_pinned:
@@ -108,12 +112,16 @@ def _check_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[
     )
 
 
-def _companion_names(manifest: Manifest) -> set[str]:
-    return {file.name for file in manifest.companions.files} if manifest.companions is not None else set()
+def _control_plane_file_names(manifest: Manifest) -> set[str]:
+    return (
+        {file.name for file in manifest.control_plane_files.files}
+        if manifest.control_plane_files is not None
+        else set()
+    )
 
 
-def _companions_by_path(manifest: Manifest) -> dict[str, str]:
-    return {_normalize_path(name): name for name in sorted(_companion_names(manifest), reverse=True)}
+def _control_plane_files_by_path(manifest: Manifest) -> dict[str, str]:
+    return {_normalize_path(name): name for name in sorted(_control_plane_file_names(manifest), reverse=True)}
 
 
 def _normalize_path(name: str) -> str:

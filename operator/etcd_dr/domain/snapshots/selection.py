@@ -537,7 +537,7 @@ def find_unique_history(
         f"revision {revision} is ambiguous: it exists in {len(choices)} histories. Revision numbers were reused after "
         "the cluster was restored to an older revision or bootstrapped again",
         subject=catalog.cluster,
-        ways=choices,
+        choices=choices,
     )
 
 

@@ -10,6 +10,8 @@ from functools import cached_property
 from types import MappingProxyType
 from typing import Protocol, TypeVar
 
+from pydantic import Field
+
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.expectations import ControlPlaneFacts, Expectations
@@ -48,7 +50,7 @@ class SnapshotRecords(StoredRecord):
     """A snapshot's manifest and its verification results, oldest first."""
 
     manifest: Manifest
-    proofs: tuple[Verification, ...]
+    verifications: tuple[Verification, ...] = Field(alias="proofs")
 
     def load(self) -> SnapshotRecords:
         return self
@@ -95,7 +97,7 @@ class Snapshot:
 
     Unlike damage, it is not recorded, and does not affect retention or the choice of a snapshot.
     """
-    companions_failure: Failure | None = None
+    control_plane_files_failure: Failure | None = None
     """Why the control-plane files for this snapshot cannot be read. They may be stored with another snapshot."""
     corrected_order: SnapshotOrder | None = None
     """The sort key, if the snapshot's time contradicts its ancestry (see `ordering.py`)."""
@@ -111,16 +113,17 @@ class Snapshot:
         *,
         signature: SignatureCheck = SIGNATURE_NOT_CHECKED,
     ) -> Snapshot:
-        records = SnapshotRecords(manifest=manifest, proofs=verifications)
+        records = SnapshotRecords(manifest=manifest, verifications=verifications)
         return cls(SnapshotSummary.of(manifest, verifications), records, pin, data, clock_lead, signature)
 
     def with_records(
         self, *, manifest: Manifest | None = None, verifications: tuple[Verification, ...] | None = None
     ) -> Snapshot:
         records = SnapshotRecords(
-            manifest=manifest or self.manifest, proofs=self.verifications if verifications is None else verifications
+            manifest=manifest or self.manifest,
+            verifications=self.verifications if verifications is None else verifications,
         )
-        return replace(self, summary=SnapshotSummary.of(records.manifest, records.proofs), records=records)
+        return replace(self, summary=SnapshotSummary.of(records.manifest, records.verifications), records=records)
 
     def without_verifications(self) -> Snapshot:
         return replace(self, summary=self.summary._replace(verifications=()))
@@ -135,7 +138,7 @@ class Snapshot:
             and self.pin == other.pin
             and self.data == other.data
             and self.read_failure == other.read_failure
-            and self.companions_failure == other.companions_failure
+            and self.control_plane_files_failure == other.control_plane_files_failure
             and self.clock_lead == other.clock_lead
             and self.signature == other.signature
             and (self.records is other.records or self.records.load() == other.records.load())
@@ -151,7 +154,7 @@ class Snapshot:
 
     @property
     def verifications(self) -> tuple[Verification, ...]:
-        return self.records.load().proofs if self.summary.verifications else ()
+        return self.records.load().verifications if self.summary.verifications else ()
 
     @property
     def id(self) -> SnapshotId:
@@ -196,7 +199,7 @@ class Snapshot:
 
     @property
     def stored_bytes(self) -> int:
-        return self.summary.stored_size_bytes + (self.summary.companions_bytes or 0)
+        return self.summary.stored_size_bytes + (self.summary.control_plane_files_bytes or 0)
 
     @property
     def expects(self) -> Expectations | None:
@@ -224,7 +227,7 @@ class Snapshot:
 
         Decrypting the entire snapshot requires the private key of one recipient from each set.
         """
-        parts = dict.fromkeys((self.summary.recipients, self.summary.companions_recipients))
+        parts = dict.fromkeys((self.summary.recipients, self.summary.control_plane_files_recipients))
         return tuple(frozenset(recipients) for recipients in parts if recipients)
 
     @cached_property

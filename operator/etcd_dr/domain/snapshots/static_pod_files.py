@@ -81,7 +81,7 @@ def is_below(path: str, root: str) -> bool:
     return path == root or path.startswith(f"{root.rstrip('/')}/")
 
 
-@lru_cache(maxsize=64)  # Selecting the files for a rebuild reads each manifest many times.
+@lru_cache(maxsize=64)  # Selecting the files for reprovisioning reads each manifest many times.
 def parse_static_pod(body: bytes) -> StaticPod | None:
     """Return the pod that a manifest defines, or None if the file is not a pod manifest."""
     document = _first_document(body)

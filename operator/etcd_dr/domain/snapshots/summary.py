@@ -76,7 +76,7 @@ class SnapshotSummary(NamedTuple):
     all_records: int
     database_bytes: int
     stored_size_bytes: int
-    companions_bytes: int | None
+    control_plane_files_bytes: int | None
     file_coverage: int
     """A value of `FileCoverage`."""
     has_file_problem: bool
@@ -85,7 +85,7 @@ class SnapshotSummary(NamedTuple):
     talos_ca: str | None
     is_encrypted: bool
     recipients: tuple[str, ...]
-    companions_recipients: tuple[str, ...]
+    control_plane_files_recipients: tuple[str, ...]
     is_confirmed: bool
     ancestry: Ancestry | None
     diverges_from: str | None
@@ -100,7 +100,7 @@ class SnapshotSummary(NamedTuple):
     @classmethod
     def of(cls, manifest: Manifest, verifications: Sequence[Verification]) -> SnapshotSummary:
         database = manifest.database
-        companions = manifest.companions
+        control_plane_files = manifest.control_plane_files
         return cls(
             id=manifest.id,
             cluster=manifest.cluster,
@@ -123,14 +123,16 @@ class SnapshotSummary(NamedTuple):
             all_records=database.all_records,
             database_bytes=database.size_bytes,
             stored_size_bytes=manifest.stored_size_bytes,
-            companions_bytes=companions.stored_size_bytes if companions else None,
+            control_plane_files_bytes=control_plane_files.stored_size_bytes if control_plane_files else None,
             file_coverage=rate_files(manifest).value,
             has_file_problem=_has_file_problem(manifest, verifications),
             machine_config_hosts=machine_config_hosts(manifest),
             talos_ca=manifest.source.talos_ca,
             is_encrypted=manifest.is_encrypted,
             recipients=tuple(sorted(recipients_of(manifest.stages))),
-            companions_recipients=tuple(sorted(recipients_of(companions.stages))) if companions else (),
+            control_plane_files_recipients=tuple(sorted(recipients_of(control_plane_files.stages)))
+            if control_plane_files
+            else (),
             is_confirmed=manifest.is_confirmed,
             ancestry=manifest.ancestry,
             diverges_from=manifest.diverges_from,
@@ -140,9 +142,14 @@ class SnapshotSummary(NamedTuple):
             external_topology=manifest.topology if manifest.watched else (),
             verifications=tuple(
                 VerificationSummary(
-                    proof.level, proof.result, proof.at, proof.made_from, proof.dry_run, proof.failed_dry_run
+                    verification.level,
+                    verification.result,
+                    verification.at,
+                    verification.made_from,
+                    verification.dry_run,
+                    verification.failed_dry_run,
                 )
-                for proof in verifications
+                for verification in verifications
             ),
         )
 
@@ -175,10 +182,10 @@ def _kubernetes_versions(manifest: Manifest, verifications: Sequence[Verificatio
 
 
 def _has_file_problem(manifest: Manifest, verifications: Sequence[Verification]) -> bool:
-    if manifest.companions is None:
+    if manifest.control_plane_files is None:
         return False
     expects = newest_expectations(manifest, verifications)
-    problems = (expects.rebuild if expects is not None else None) or ()
+    problems = (expects.reprovision if expects is not None else None) or ()
     # With an external CA, no snapshot has better files.
     failed = (problem for problem in problems if not problem.is_unknown and problem.code != "rebuild.external_ca")
-    return bool(manifest.companions.missing) or any(failed)
+    return bool(manifest.control_plane_files.missing) or any(failed)

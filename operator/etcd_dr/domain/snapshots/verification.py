@@ -111,7 +111,7 @@ class DrillRecord(StoredRecord):
     started_with: str = ""
     """The version of etcd that was started."""
     keys_compared: int = 0
-    moment: PointInTimeDrillResult | None = None
+    restore_point: PointInTimeDrillResult | None = Field(default=None, alias="moment")
     """The point in time after the snapshot that the drill also restored."""
 
     @property

@@ -8,12 +8,12 @@ from itertools import pairwise
 from etcd_dr.domain.kubernetes_version import are_same_versions, minor_release, minor_releases, sorted_versions
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.nodes.pod_spec import PodSpec
-from etcd_dr.domain.snapshots.companions import CompanionFile
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.summary import SnapshotSummary
 
 
-def with_manifest_versions(expects: Expectations, files: Iterable[CompanionFile]) -> Expectations:
+def with_manifest_versions(expects: Expectations, files: Iterable[ControlPlaneFile]) -> Expectations:
     """Add the versions in the API servers' manifests. Right after a restore, the data still shows the old version."""
     if expects.kubernetes_versions is None:
         return expects

@@ -39,8 +39,8 @@ class TalosBackupRules(BackupRules):
         return fingerprint_machine_config(node, files[MACHINE_CONFIG_PATH])
 
     def may_omit_files(self, earlier: Manifest) -> bool:
-        # The operator's role cannot read machine configurations. Retention keeps the newest copies for a rebuild.
-        files = earlier.companions.files if earlier.companions is not None else ()
+        # The operator's role cannot read machine configurations. Retention keeps the newest copies for reprovisioning.
+        files = earlier.control_plane_files.files if earlier.control_plane_files is not None else ()
         return all(machine_config_host(file.name) for file in files)
 
     def manual_restore(self, file: Path) -> ManualRestore:

@@ -136,7 +136,7 @@ def image_tag(image: str) -> str:
     return match[1] if match else ""
 
 
-def companion_host(address: str) -> str:
+def control_plane_file_host(address: str) -> str:
     """Return the name under which the configuration of the node at `address` is stored."""
     host = address.rpartition(":")[0] if address.count(":") == 1 or "]:" in address else address
     return re.sub(r"[^A-Za-z0-9._-]", "-", host.strip("[]"))

@@ -147,7 +147,7 @@ def start_candidate(assessment: Assessment) -> Candidate:
     return Candidate(
         **terms.candidate_fields(),
         manual_steps=terms.manual_steps,
-        way=RecoveryMethod.START,
+        method=RecoveryMethod.START,
         target=",".join(m.name for m in members),
         summary=summary,
         reasons=tuple(m.evidence[-1] for m in members if m.evidence),
@@ -177,7 +177,7 @@ def _repair_candidates(assessment: Assessment) -> Iterator[Candidate]:
         )
     if not candidates:
         yield Candidate(
-            way=RecoveryMethod.REPAIR,
+            method=RecoveryMethod.REPAIR,
             summary="disarm an alarm",
             obstacle="there is no active alarm that can be disarmed",
             loss=NO_LOSS,
@@ -390,10 +390,10 @@ def plan_new_cluster(plan: StepList, new_cluster: NewClusterSpec) -> None:
 
 def plan_existing_cluster(plan: StepList, candidate: Candidate) -> None:
     assessment = plan.assessment
-    if candidate.way is RecoveryMethod.REPLACE:
+    if candidate.method is RecoveryMethod.REPLACE:
         _plan_replacement(plan, replaced_members(assessment, candidate.target))
         return
-    if candidate.way is RecoveryMethod.START:
+    if candidate.method is RecoveryMethod.START:
         started = _members_to_reboot(assessment)
         serving = _require_configured_members(
             assessment, [m for m in assessment.voters if m.verdict.is_reachable or m in started]

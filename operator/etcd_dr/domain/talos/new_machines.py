@@ -29,7 +29,7 @@ from etcd_dr.domain.recovery.assessment import (
 from etcd_dr.domain.recovery.candidate import Candidate
 from etcd_dr.domain.recovery.new_machines import NewMachineRules, pair_machines
 from etcd_dr.domain.recovery.step_list import StepList
-from etcd_dr.domain.talos.machine_config import MachineConfig, StoredConfig, companion_host
+from etcd_dr.domain.talos.machine_config import MachineConfig, StoredConfig, control_plane_file_host
 from etcd_dr.domain.talos.maintenance import (
     MaintenanceMachine,
     find_misfits,
@@ -65,7 +65,7 @@ class MachineSetup:
         if self.config is None:
             return ""
         addresses = (self.machine.host, *self.config.settings.addresses)
-        return next((address for address in addresses if companion_host(address) == self.config.host), "")
+        return next((address for address in addresses if control_plane_file_host(address) == self.config.host), "")
 
     @property
     def address(self) -> str:
@@ -233,7 +233,7 @@ def _find_config(
 
 
 def _belongs_to(config: StoredConfig, name: str, hosts: set[str]) -> bool:
-    is_from_node = bool(config.host) and config.host in map(companion_host, (*hosts, name))
+    is_from_node = bool(config.host) and config.host in map(control_plane_file_host, (*hosts, name))
     has_name = bool(name) and name in (config.member, config.settings.hostname)
     return is_from_node or has_name or bool(config.settings.addresses & hosts)
 
@@ -242,7 +242,7 @@ def _is_filed_under(config: StoredConfig, name: str, hosts: set[str]) -> bool:
     """Recognize `NAME.yaml`, talhelper's `CLUSTER-NAME.yaml`, and the files that `snapshot download` extracts."""
     extracted = config.path.removesuffix(MACHINE_CONFIG_PATH)
     label = PurePosixPath(extracted).name if extracted != config.path else PurePosixPath(config.path).stem
-    return any(f"-{label}".endswith(f"-{companion_host(own)}") for own in (name, *hosts) if own)
+    return any(f"-{label}".endswith(f"-{control_plane_file_host(own)}") for own in (name, *hosts) if own)
 
 
 def find_obstacle(assessment: Assessment) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment
-from etcd_dr.domain.recovery.candidate import Candidate, MissingCompanions, NodeEffect, Preconditions
+from etcd_dr.domain.recovery.candidate import Candidate, MissingControlPlaneFiles, NodeEffect, Preconditions
 from etcd_dr.domain.recovery.new_cluster import NewClusterSpec, expected_cluster, suggest_new_machines
 from etcd_dr.domain.recovery.new_cluster_rules import NewClusterRules
 from etcd_dr.domain.recovery.old_members import check_old_members
@@ -39,7 +39,7 @@ class TalosNewCluster(NewClusterRules):
             + versions
         )
 
-    def rebuild_instructions(self, situation: RecoverySituation, source: MemberAssessment) -> tuple[str, ...]:
+    def reprovision_instructions(self, situation: RecoverySituation, source: MemberAssessment) -> tuple[str, ...]:
         return ()
 
     def restore_notes(self, assessment: Assessment) -> Iterable[str]:
@@ -88,7 +88,7 @@ class TalosPlanning(PlanningRules):
         methods.plan_new_cluster(plan, spec)
 
     def plan_existing_cluster(
-        self, plan: StepList, situation: RecoverySituation, candidate: Candidate, lost_files: MissingCompanions
+        self, plan: StepList, situation: RecoverySituation, candidate: Candidate, lost_files: MissingControlPlaneFiles
     ) -> None:
         methods.plan_existing_cluster(plan, candidate)
 

@@ -158,7 +158,7 @@ def _objective_statuses(report: ObjectivesReport) -> dict[tuple[str, str], bool]
 
 def _mass_deletions(scrape: Scrape) -> Iterator[Labeled[KeyCountDrop | None]]:
     for state in scrape.states:
-        if state.tripwire is not None and state.catalog is not None:
+        if state.mass_deletion_thresholds is not None and state.catalog is not None:
             deletion = state.open_mass_deletion(scrape.now)
             yield (state.cluster, state.store), deletion.drop if deletion else None
 
@@ -517,7 +517,7 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         ),
         GaugeRow(
             "rebuildable",
-            lambda readiness: readiness.rebuild.answer,
+            lambda readiness: readiness.reprovision.answer,
             "Whether the backup survives the loss of all machines: `yes`, `unknown` or `no`. The value is 1 for the "
             "current result.",
             "answer",
@@ -597,7 +597,7 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
     GaugeTable[ClusterState](
         sections.MASS_DELETION,
         "cluster store",
-        _per_store(lambda state, _: state if state.tripwire is not None else None),
+        _per_store(lambda state, _: state if state.mass_deletion_thresholds is not None else None),
         GaugeRow(
             "tripwire_watching",
             lambda state: state.keys is not None and state.keys_failure is None,

@@ -10,7 +10,7 @@ from etcd_dr.config.connections import ControlPlaneSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.kubernetes_paths import MANIFESTS_DIRECTORY
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.files import CompanionSource
+from etcd_dr.ports.files import ControlPlaneFileSource
 from etcd_dr.wiring.backups import BackupWiring, local_file_sources, node_file_source
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ class KubeadmBackupWiring(BackupWiring):
         """Return the target with a default applied to `control_plane_files.kubeadm` if it is unset.
 
         If a command detected etcd on a kubeadm node, it has access to that node, and an encrypted snapshot includes the
-        node's files. Otherwise, a manual snapshot would become the newest one without being sufficient for a rebuild.
+        node's files. Otherwise, a manual snapshot would become the newest one without being sufficient for reprovisioning.
         """
         was_detected = target.local_setup is not None or bool(target.ssh_nodes)
         is_unset = "kubeadm" not in target.control_plane_files.model_fields_set
@@ -30,7 +30,7 @@ class KubeadmBackupWiring(BackupWiring):
             return replace(target, control_plane_files=target.control_plane_files.model_copy(update={"kubeadm": True}))
         return target
 
-    def disk_file_sources(self, target: Target, context: Context) -> list[CompanionSource]:
+    def disk_file_sources(self, target: Target, context: Context) -> list[ControlPlaneFileSource]:
         if not target.control_plane_files.kubeadm:
             return super().disk_file_sources(target, context)
         from etcd_dr.adapters.kubeadm.file_collection import KubeadmFileSearch, LocalKubeadmSource

@@ -13,7 +13,7 @@ from etcd_dr.config.target import Target
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.errors import ConfigError, EtcdError
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.files import CompanionSource
+from etcd_dr.ports.files import ControlPlaneFileSource
 from etcd_dr.wiring.backups import BackupWiring
 from etcd_dr.wiring.members import member_timeout_seconds
 from etcd_dr.wiring.talos.members import talos_nodes
@@ -21,7 +21,7 @@ from etcd_dr.wiring.talos.toolset import TalosToolset
 
 if TYPE_CHECKING:
     from etcd_dr.domain.snapshots.best_copy import BestCopy
-    from etcd_dr.domain.snapshots.companions import CompanionFile
+    from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
     from etcd_dr.workflows.nodes.compare import EnvironmentComparison
 
 
@@ -54,7 +54,7 @@ class TalosBackupWiring(BackupWiring):
     def without_files(self, target: Target) -> Target:
         return _with_machine_configs(super().without_files(target), is_enabled=False)
 
-    def api_file_sources(self, target: Target, context: Context) -> list[CompanionSource]:
+    def api_file_sources(self, target: Target, context: Context) -> list[ControlPlaneFileSource]:
         section = target.require_talos()
         if not section.machine_configs:
             return []
@@ -62,7 +62,7 @@ class TalosBackupWiring(BackupWiring):
 
         return [MachineConfigs(talos_nodes(section, context))]
 
-    def read_api_files(self, target: Target, context: Context) -> Sequence[CompanionFile]:
+    def read_api_files(self, target: Target, context: Context) -> Sequence[ControlPlaneFile]:
         """Return the configurations of the nodes that respond, or none without the os:admin role."""
         from etcd_dr.workflows.talos.machine_configs import read_control_plane_configs
 

@@ -14,7 +14,7 @@ from dataclasses import replace
 from etcd_dr.domain.copies.manifests import manifest_explains_damage
 from etcd_dr.domain.layout import (
     ATTESTATION_NAME,
-    COMPANIONS_NAME,
+    CONTROL_PLANE_FILES_NAME,
     DATA_NAME,
     MANIFEST_NAME,
     PIN_NAME,
@@ -79,12 +79,12 @@ class FolderCopier:
         manifest_body = self._read_manifest()
         self._ensure_data()
         try:
-            self._ensure_companions()
+            self._ensure_control_plane_files()
         except SourceFailed as failure:
             if not (failed_check(failure.error) or isinstance(failure.error, ObjectMissing)):
                 raise
             # The database is worth copying even if no store has intact control-plane files.
-            self._outcome.problems.append(CopyProblem(self._folder + COMPANIONS_NAME, failure.error))
+            self._outcome.problems.append(CopyProblem(self._folder + CONTROL_PLANE_FILES_NAME, failure.error))
         names = {name for source in self._sources for name in source.names}
         self._copy_results(names | _commit_results(self._manifest))
         self._copy_attestation()
@@ -112,9 +112,9 @@ class FolderCopier:
                 names |= {name for source in self._sources for name in source.names}
             if present.snapshot.has_damaged_bytes:
                 self._record_intact_data(present)
-        with reporting_problems(self._archive, self._folder + COMPANIONS_NAME, self._outcome):
-            if self._ensure_companions():
-                self._report_repair(COMPANIONS_NAME)
+        with reporting_problems(self._archive, self._folder + CONTROL_PLANE_FILES_NAME, self._outcome):
+            if self._ensure_control_plane_files():
+                self._report_repair(CONTROL_PLANE_FILES_NAME)
         for name in sorted(names):
             if name.startswith(VERIFICATIONS_FOLDER) and not self._is_valid_result(name) and self._copy_results([name]):
                 self._report_repair(name)
@@ -162,12 +162,15 @@ class FolderCopier:
         sources = [source.archive for source in self._sources if not source.snapshot.has_damaged_bytes]
         return self._ensure(expected, sources, copy_from)
 
-    def _ensure_companions(self) -> bool:
-        facts = self._manifest.companions
+    def _ensure_control_plane_files(self) -> bool:
+        facts = self._manifest.control_plane_files
         if facts is None:
             return False
         expected = ExpectedObject(
-            self._folder + COMPANIONS_NAME, facts.stored_digest, facts.stored_size_bytes, "the control-plane files"
+            self._folder + CONTROL_PLANE_FILES_NAME,
+            facts.stored_digest,
+            facts.stored_size_bytes,
+            "the control-plane files",
         )
         sources = [source.archive for source in self._sources]
         return self._ensure(expected, sources, lambda source: copy_object(source, self._archive, expected))
@@ -210,7 +213,7 @@ class FolderCopier:
     def _read_result(self, name: str) -> bytes | None:
         """Return a verification result, or None if it is invalid in all sources or does not apply to the destination."""
         sources = [source.archive for source in self._sources if name in source.names]
-        embedded = self._manifest.proofs_at_commit.get(name.removeprefix(VERIFICATIONS_FOLDER))
+        embedded = self._manifest.verifications_at_commit.get(name.removeprefix(VERIFICATIONS_FOLDER))
         if record := self._find_record(sources, Verification, name):
             body, loaded = record
             return body if self._applies_to_destination(loaded) else None
@@ -325,4 +328,4 @@ def lacks_attestation(present: HeldSnapshot, sources: Sequence[HeldSnapshot]) ->
 
 
 def _commit_results(manifest: Manifest) -> set[str]:
-    return {VERIFICATIONS_FOLDER + name for name in manifest.proofs_at_commit}
+    return {VERIFICATIONS_FOLDER + name for name in manifest.verifications_at_commit}

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from etcd_dr.domain.changes.change_log import Segment
 from etcd_dr.domain.copies.manifests import has_corrupted_manifest
-from etcd_dr.domain.layout import COMPANIONS_NAME, SnapshotId
+from etcd_dr.domain.layout import CONTROL_PLANE_FILES_NAME, SnapshotId
 from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.errors import ManifestInvalid, StoreError
 from etcd_dr.workflows.archive import Archive, RecordCache
@@ -69,7 +69,7 @@ def needs_repair(present: HeldSnapshot | None, offers: Sequence[HeldSnapshot]) -
         return any(not offer.snapshot.has_damaged_bytes for offer in offers)
     if any(level not in present.snapshot.newest_results for level in _REQUIRED_LEVELS):
         return any(offer.snapshot.was_verified for offer in offers)
-    return not _has_companions(present) and any(map(_has_companions, offers))
+    return not _has_control_plane_files(present) and any(map(_has_control_plane_files, offers))
 
 
 def repair_folder(
@@ -111,6 +111,6 @@ def _has_broken_signature(present: HeldSnapshot, offers: Sequence[HeldSnapshot])
     )
 
 
-def _has_companions(held: HeldSnapshot) -> bool:
-    entry = held.folder.find(COMPANIONS_NAME)
-    return entry is not None and entry.size_bytes == held.snapshot.summary.companions_bytes
+def _has_control_plane_files(held: HeldSnapshot) -> bool:
+    entry = held.folder.find(CONTROL_PLANE_FILES_NAME)
+    return entry is not None and entry.size_bytes == held.snapshot.summary.control_plane_files_bytes

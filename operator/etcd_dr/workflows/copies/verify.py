@@ -50,7 +50,7 @@ class StoreVerification:
         """The snapshots whose damage is specific to this store, so that another store may hold an intact copy."""
         damaged = {entry.name.partition("/")[0] for entry in self.unreadable}
         for name, outcome in self.outcomes.items():
-            if outcome.verifications[0].result is VerificationResult.FAILED or outcome.has_damaged_companions:
+            if outcome.verifications[0].result is VerificationResult.FAILED or outcome.has_damaged_control_plane_files:
                 damaged.add(name)
         return damaged
 

@@ -9,17 +9,17 @@ from typing import TypeVar
 
 from etcd_dr.domain.kubeadm.kubelet_patch import fit_overrides
 from etcd_dr.domain.kubeadm.kubelet_settings import CRICTL_CONFIG, KubeletSettings, MachineKubelet
-from etcd_dr.domain.kubeadm.reprovision_files import RebuildFiles, find_needed_paths, select_rebuild_files
+from etcd_dr.domain.kubeadm.reprovision_files import ReprovisionFiles, find_needed_paths, select_reprovision_files
 from etcd_dr.domain.kubeadm.serving_certificates import SIGNING_REQUESTS, find_waiting_kubelets
 from etcd_dr.domain.kubeadm.settings import SETTINGS_CONFIG_MAPS, KubeadmSettings, NodeRegistration
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.domain.recovery.journal import StepFacts
-from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, parse_name
+from etcd_dr.domain.snapshots.control_plane_files import LOCAL, ControlPlaneFile, parse_name
 from etcd_dr.errors import KubernetesError, NodeUnreachable, SnapshotNotFound
 from etcd_dr.ports.kubeadm import KubeadmNode, MachineFile
 from etcd_dr.ports.kubernetes import ApiServer, ClusterObjects
-from etcd_dr.workflows.companions import read_companions
+from etcd_dr.workflows.control_plane_files import read_control_plane_files
 from etcd_dr.workflows.kubeadm.api_server import ApiServerInaccessible, open_api_server
 from etcd_dr.workflows.recovery.execution import RecoveryExecution, missing_requirement_error
 from etcd_dr.workflows.recovery.node_steps import trusted_snapshots
@@ -122,11 +122,13 @@ def read_stored_files(execution: RecoveryExecution) -> Files:
     snapshot = next((stored for stored in trusted_snapshots(execution) if str(stored.id) == snapshot_id), None)
     if snapshot is None:
         raise SnapshotNotFound("the snapshot with the control-plane files no longer exists", subject=snapshot_id)
-    if snapshot.manifest.companions is None:
+    if snapshot.manifest.control_plane_files is None:
         return {}
     decoder = execution.ports.tools.decoder
-    stored = read_companions(execution.archive(), snapshot.id, snapshot.manifest.companions, decoder=decoder)
-    selection = select_rebuild_files(stored)
+    stored = read_control_plane_files(
+        execution.archive(), snapshot.id, snapshot.manifest.control_plane_files, decoder=decoder
+    )
+    selection = select_reprovision_files(stored)
     files = {parse_name(file.name)[1]: file for file in stored} | {
         **selection.optional,
         **selection.identity,
@@ -157,16 +159,16 @@ def with_files_of_node(execution: RecoveryExecution, name: str, files: Files) ->
         files = {**files, **node.read_files(sorted(paths), deadline=execution.limits.node_deadline)}
 
 
-def as_companions(files: Files) -> list[CompanionFile]:
-    return [CompanionFile(f"{LOCAL}{path}", file.mode, file.body) for path, file in files.items()]
+def as_control_plane_files(files: Files) -> list[ControlPlaneFile]:
+    return [ControlPlaneFile(f"{LOCAL}{path}", file.mode, file.body) for path, file in files.items()]
 
 
-def shared_files(files: Files) -> tuple[RebuildFiles, Files]:
-    """Return the selection for a rebuild, and the files that every new machine gets.
+def shared_files(files: Files) -> tuple[ReprovisionFiles, Files]:
+    """Return the selection for reprovisioning, and the files that every new machine gets.
 
     kubeadm cannot use a certificate without its key, or a key without its certificate. It creates a new pair instead.
     """
-    selection = select_rebuild_files(as_companions(files))
+    selection = select_reprovision_files(as_control_plane_files(files))
     incomplete = {path.rpartition(".")[0] for path in selection.missing_identity}
     identity = [path for path in selection.identity if path.rpartition(".")[0] not in incomplete]
     paths = [*identity, *selection.referenced, *selection.other_manifests]

@@ -11,7 +11,7 @@ from etcd_dr import boltdb
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.kubeadm.cluster_records import COLLECTIONS, ClusterRecords
 from etcd_dr.domain.kubeadm.reprovision_check import SETTINGS_KEYS
-from etcd_dr.domain.kubeadm.reprovision_files import RebuildFiles
+from etcd_dr.domain.kubeadm.reprovision_files import ReprovisionFiles
 from etcd_dr.domain.kubeadm.settings import KubeadmSettings
 from etcd_dr.domain.objects.body import ObjectField
 from etcd_dr.domain.objects.stored import StoredObject, read_object
@@ -28,7 +28,7 @@ _CONFIG_MAP_DATA = ObjectField(2, "data")
 @dataclass(frozen=True, slots=True)
 class ClusterReader:
     execution: RecoveryExecution
-    files: RebuildFiles
+    files: ReprovisionFiles
     database: Path
     kms: KmsResult
 

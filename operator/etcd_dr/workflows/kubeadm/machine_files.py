@@ -14,19 +14,19 @@ from etcd_dr.domain.kubeadm.reprovision_files import (
 )
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.recovery.blockers import with_override
-from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
+from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.errors import NodeFault, RecoveryError
 from etcd_dr.ports.kubeadm import MachineFile
 from etcd_dr.workflows.kubeadm.access import (
     Files,
-    as_companions,
+    as_control_plane_files,
     kubeadm_node,
     read_stored_files,
     shared_files,
     with_files_of_node,
 )
 from etcd_dr.workflows.kubeadm.kms_check import KmsResult
-from etcd_dr.workflows.kubeadm.reprovision_check import check_rebuild_files
+from etcd_dr.workflows.kubeadm.reprovision_check import check_reprovision_files
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 
@@ -83,20 +83,24 @@ def verify_files(
     if step.donor:
         return []  # The donor's own control plane uses these files.
 
-    problems = check_rebuild_files(database, as_companions(files), read_keys=kms.read_keys, context=execution.context)
+    problems = check_reprovision_files(
+        database, as_control_plane_files(files), read_keys=kms.read_keys, context=execution.context
+    )
     for problem in problems:
-        if problem.code == RebuildCode.SECRETS_UNREADABLE or (problem.code == RebuildCode.KMS and not kms.providers):
+        if problem.code == ReprovisionCode.SECRETS_UNREADABLE or (
+            problem.code == ReprovisionCode.KMS and not kms.providers
+        ):
             path = selection.encryption_config or USUAL_ENCRYPTION_CONFIG
             raise RecoveryError(
                 problem.summary, next_step=f"Copy the cluster's EncryptionConfiguration to {path} on {step.first_node}."
             )
-        if problem.code in (RebuildCode.CA_MISMATCH, RebuildCode.KEY_MISMATCH):
+        if problem.code in (ReprovisionCode.CA_MISMATCH, ReprovisionCode.KEY_MISMATCH):
             raise RecoveryError(
                 f"the keys do not belong to this cluster: {problem.summary}",
                 next_step=f"If you have copied keys to {step.first_node}, remove or correct them. Otherwise, restore "
                 "another snapshot.",
             )
-    reported = (path for problem in problems if problem.code == RebuildCode.EXTERNAL_CA for path in problem.paths)
+    reported = (path for problem in problems if problem.code == ReprovisionCode.EXTERNAL_CA for path in problem.paths)
     if keys := sorted({*selection.absent_ca_keys, *reported}):
         CheckResults(raises=True).add(with_override(describe_external_ca(keys, step.first_node), execution.plan))
     return [f"{path.removesuffix('.key')}.crt" for path in keys]

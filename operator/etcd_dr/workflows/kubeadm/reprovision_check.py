@@ -15,21 +15,21 @@ from etcd_dr.domain.kubeadm.reprovision_check import (
     check_key_pairs,
     check_stored_settings,
 )
-from etcd_dr.domain.kubeadm.reprovision_files import select_rebuild_files
+from etcd_dr.domain.kubeadm.reprovision_files import select_reprovision_files
 from etcd_dr.domain.kubeadm.settings import KUBEADM_CONFIG
-from etcd_dr.domain.nodes.expectations import Expectations, RebuildProblem
-from etcd_dr.domain.snapshots.companions import CompanionFile
-from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
+from etcd_dr.domain.nodes.expectations import Expectations, ReprovisionProblem
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
+from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.errors import ConfigError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.encryption_at_rest import ReadKeys
 from etcd_dr.workflows.snapshots.control_plane_data import read_control_plane_data
 from etcd_dr.workflows.snapshots.key_files import try_key_file
-from etcd_dr.workflows.snapshots.rebuild_check import BackupContents, ReprovisionCheck
+from etcd_dr.workflows.snapshots.reprovision_check import BackupContents, ReprovisionCheck
 
-_NOT_KUBEADM = RebuildProblem(
-    code=RebuildCode.NOT_KUBEADM,
-    summary="kubeadm does not manage this control plane, so the files that a rebuild needs are unknown",
+_NOT_KUBEADM = ReprovisionProblem(
+    code=ReprovisionCode.NOT_KUBEADM,
+    summary="kubeadm does not manage this control plane, so the files that reprovisioning needs are unknown",
     is_unknown=True,
 )
 
@@ -39,15 +39,15 @@ class KubeadmReprovisionCheck(ReprovisionCheck):
 
     def run(self, expects: Expectations, backup: BackupContents) -> Expectations:
         if not _is_managed_by_kubeadm(backup):
-            return expects.replace(rebuild=(_NOT_KUBEADM,))
+            return expects.replace(reprovision=(_NOT_KUBEADM,))
         problems = _check(backup, kubernetes_versions=expects.kubernetes_versions or ())
-        return expects.replace(rebuild=tuple(problems), control_plane=backup.data.facts)
+        return expects.replace(reprovision=tuple(problems), control_plane=backup.data.facts)
 
 
-def check_rebuild_files(
-    database: Path, files: Sequence[CompanionFile], *, read_keys: ReadKeys, context: Context, etcd_version: str = ""
-) -> tuple[RebuildProblem, ...]:
-    """Return the problems that would keep a rebuilt kubeadm control plane from being the same cluster.
+def check_reprovision_files(
+    database: Path, files: Sequence[ControlPlaneFile], *, read_keys: ReadKeys, context: Context, etcd_version: str = ""
+) -> tuple[ReprovisionProblem, ...]:
+    """Return the problems that would keep a reprovisioned kubeadm control plane from being the same cluster.
 
     `database` is the snapshot's intact, unencrypted file, and `files` are all of its control-plane files. An empty
     result means that every check ran and passed. A check that cannot be completed yields a problem with `is_unknown`
@@ -61,12 +61,12 @@ def _is_managed_by_kubeadm(backup: BackupContents) -> bool:
     if not any(key.endswith(SETTINGS_KEYS[KUBEADM_CONFIG]) for key in backup.data.config_maps):
         return False
     # A hosted control plane can have kubeadm's ConfigMap, but its API server is not a pod of the same cluster.
-    return backup.data.has_api_server_pod or bool(select_rebuild_files(backup.files).kubeadm_manifests)
+    return backup.data.has_api_server_pod or bool(select_reprovision_files(backup.files).kubeadm_manifests)
 
 
-def _check(backup: BackupContents, *, kubernetes_versions: Sequence[str] = ()) -> Iterator[RebuildProblem]:
+def _check(backup: BackupContents, *, kubernetes_versions: Sequence[str] = ()) -> Iterator[ReprovisionProblem]:
     data = backup.data
-    selection = select_rebuild_files(backup.files)
+    selection = select_reprovision_files(backup.files)
     if data.has_external_ca and not selection.external_keys:  # The controller manager's manifest is not stored.
         selection = replace(selection, external_keys=(f"{selection.certificates_directory}/ca.key",))
     key_file = selection.referenced.get(selection.encryption_config or "")

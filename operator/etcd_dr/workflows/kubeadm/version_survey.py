@@ -15,11 +15,11 @@ from etcd_dr.domain.nodes.installation import Installation
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.plan import API_SERVER, Plan
 from etcd_dr.domain.recovery.version_comparison import RunningVersions
-from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
+from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.domain.snapshots.static_pod_files import find_references, parse_static_pod
 from etcd_dr.errors import Cancelled, EtcdDrError, NothingPossible
 from etcd_dr.ports.control_plane import KubeletNode
-from etcd_dr.workflows.companions import file_exists
+from etcd_dr.workflows.control_plane_files import file_exists
 from etcd_dr.workflows.recovery.version_survey import VersionSurvey
 
 
@@ -37,8 +37,8 @@ def compare_with_static_pods(survey: VersionSurvey, running: RunningVersions) ->
 
 def compare_with_blank_machines(survey: VersionSurvey) -> KubeadmVersionComparison | None:
     """Compare the data with the version in its own kubeadm settings, if a verification has found a conflict."""
-    problems = (survey.snapshot.expects.rebuild if survey.snapshot.expects is not None else None) or ()
-    if not any(problem.code == RebuildCode.VERSION_CONFLICT for problem in problems):
+    problems = (survey.snapshot.expects.reprovision if survey.snapshot.expects is not None else None) or ()
+    if not any(problem.code == ReprovisionCode.VERSION_CONFLICT for problem in problems):
         return None
     try:
         restored = survey.download()
@@ -83,7 +83,7 @@ def _files_needed_by(
     for path, manifest in manifests.items():
         paths |= _references(manifest.body) - _references(current.files[path])
     for step in plan.steps:
-        if isinstance(step, steps.RestoreCompanions) and step.node == node:
+        if isinstance(step, steps.RestoreControlPlaneFiles) and step.node == node:
             paths -= set(step.paths)
     return sorted(paths)
 

@@ -162,7 +162,7 @@ class Defragmenter:
         record = self._read_record()
         if (other := record.running(attempt.begun_at)) is not None:
             return self._defragmentation_conflict(other)
-        self._write_record(record.replace(under_way=attempt))  # Step 3
+        self._write_record(record.replace(in_progress=attempt))  # Step 3
         try:
             cluster, plan = self._check_and_plan(current_attempt=attempt)
             self.ports.context.raise_if_cancelled()
@@ -222,7 +222,7 @@ class Defragmenter:
             if previous.member_id in member_ids and previous.member_id != result.member_id
         ]
         in_progress = attempt.replace(begun_at=clock.now()) if may_still_run else None
-        self._write_record(record.replace(under_way=in_progress, defragmented=(*others, result)))
+        self._write_record(record.replace(in_progress=in_progress, defragmented=(*others, result)))
         return result
 
     def _check_and_plan(
@@ -282,8 +282,8 @@ class Defragmenter:
 
     def _clear_in_progress(self, attempt: Defragmentation) -> None:
         with suppress(StoreError):  # The record expires if it cannot be cleared.
-            if (record := self._read_record()).under_way == attempt:
-                self._write_record(record.replace(under_way=None))
+            if (record := self._read_record()).in_progress == attempt:
+                self._write_record(record.replace(in_progress=None))
 
     def _read_record(self) -> MaintenanceRecord:
         return read_maintenance_record(self.ports.archive) if self.ports.archive is not None else MaintenanceRecord()

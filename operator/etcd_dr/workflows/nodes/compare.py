@@ -39,7 +39,7 @@ from etcd_dr.domain.nodes.keys import (
 )
 from etcd_dr.domain.platforms import platform_of_files
 from etcd_dr.domain.snapshots.backup_rules import get_backup_rules
-from etcd_dr.domain.snapshots.companions import CompanionFile, find_companion, parse_name
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile, find_control_plane_file, parse_name
 from etcd_dr.domain.snapshots.key_files import has_key_file_name, is_key_file
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.stale_state import StaleKubernetesState
@@ -49,7 +49,7 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane, InspectableNode, Node
 from etcd_dr.ports.encryption_at_rest import ListKeys
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.companions import try_read_companions
+from etcd_dr.workflows.control_plane_files import try_read_control_plane_files
 
 _INSPECT_TIMEOUT_SECONDS = 10.0
 _DEFAULT_API_SERVER_MANIFEST = "/etc/kubernetes/manifests/kube-apiserver.yaml"
@@ -86,7 +86,7 @@ def _identify_machine(node: InspectableNode) -> MachineIdentity:
     return MachineIdentity(frozenset({node.name, launch.member_name, *hosts}), was_inspected=True)
 
 
-def describe_companions(files: Iterable[CompanionFile], context: Context) -> tuple[NodeFingerprints, ...]:
+def describe_control_plane_files(files: Iterable[ControlPlaneFile], context: Context) -> tuple[NodeFingerprints, ...]:
     """Return the non-secret metadata of the control-plane files, grouped by node.
 
     If an error occurs, it is logged and an empty tuple is returned.
@@ -119,16 +119,20 @@ def compare_nodes(snapshot: Snapshot, environment: RestoreEnvironment) -> Iterat
     if control_plane is None:
         return
     expected = manifest.expects.nodes if manifest.expects is not None else None
-    paths = [parse_name(file.name)[1] for file in manifest.companions.files] if manifest.companions else []
+    paths = (
+        [parse_name(file.name)[1] for file in manifest.control_plane_files.files]
+        if manifest.control_plane_files
+        else []
+    )
     may_use_encryption = any(map(has_key_file_name, paths)) or any(
         ENCRYPTION_CONFIG_FLAG in node.flags for node in expected or ()
     )
     files = (
-        try_read_companions(environment.archive, snapshot, decoder=environment.decoder)
+        try_read_control_plane_files(environment.archive, snapshot, decoder=environment.decoder)
         if expected is None or manifest.key_files or may_use_encryption
         else ()
     )
-    snapshot_nodes = describe_companions(files, environment.archive.context) if expected is None else expected
+    snapshot_nodes = describe_control_plane_files(files, environment.archive.context) if expected is None else expected
     manifests = sorted({_DEFAULT_API_SERVER_MANIFEST, *filter(_is_api_server_manifest, paths)})
     key_files = sorted({parse_name(file.name)[1] for file in files if is_key_file(file)})
 
@@ -229,12 +233,14 @@ def _with_restored_files(
 
 
 def _compare_keys(
-    contents: _NodeFileContents, files: Sequence[CompanionFile], snapshot: Snapshot, environment: RestoreEnvironment
+    contents: _NodeFileContents, files: Sequence[ControlPlaneFile], snapshot: Snapshot, environment: RestoreEnvironment
 ) -> Iterator[EnvironmentDifference]:
     for path in contents.key_files:
         body = contents.bodies.get(path)
         list_keys = environment.list_keys
-        old = find_companion(files, node=contents.summary.node, path=path) or next(filter(is_key_file, files), None)
+        old = find_control_plane_file(files, node=contents.summary.node, path=path) or next(
+            filter(is_key_file, files), None
+        )
         if body is None or old is None or list_keys is None:
             continue
         try:

@@ -20,7 +20,7 @@ from etcd_dr.hints import format_flags
 class RecoveryPlanOptions:
     """Options that declare the state of members and select the recovery method and restore point."""
 
-    way: str | None = None
+    method: str | None = None
     member: str | None = None
     volume: Sequence[str] = ()
     snapshot: str | None = None
@@ -44,7 +44,7 @@ class RecoveryPlanOptions:
     def format_args(self) -> str:
         return format_flags(
             {
-                "--method": self.way,
+                "--method": self.method,
                 "--member": self.member,
                 "--volume": self.volume,
                 "--snapshot": self.snapshot,
@@ -88,12 +88,12 @@ def _split_names(values: Sequence[str]) -> list[str]:
 def parse_plan_choice(flags: RecoveryPlanOptions, *, now: datetime) -> RecoveryChoice:
     names_snapshot = any(value is not None for value in (flags.snapshot, flags.at, flags.revision))
     method = None
-    if flags.way:
-        method = RecoveryMethod(flags.way)
+    if flags.method:
+        method = RecoveryMethod(flags.method)
     elif flags.volume:
         method = RecoveryMethod.RESERVE
     if names_snapshot and method not in (None, RecoveryMethod.RESTORE):
-        subject = f"--method {RecoveryMethod(flags.way).option_value}" if flags.way else "--volume"
+        subject = f"--method {RecoveryMethod(flags.method).option_value}" if flags.method else "--volume"
         raise UsageError(
             f"{subject} cannot be combined with a snapshot or restore point",
             subject=subject,

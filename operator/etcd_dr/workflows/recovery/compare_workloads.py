@@ -68,7 +68,7 @@ def _noting_failure(problems: list[str], description: str) -> Iterator[None]:
 
 
 def _restore_time(plan: Plan) -> datetime:
-    restore_point = plan.chosen.moment
+    restore_point = plan.chosen.restore_point
     return restore_point.at if restore_point is not None else SnapshotId.parse(plan.facts.snapshot_id).taken_at
 
 

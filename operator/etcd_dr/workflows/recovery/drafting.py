@@ -31,7 +31,7 @@ from etcd_dr.workflows.recovery.assess import AssessmentResult
 from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.missing_files import find_missing_files
 from etcd_dr.workflows.recovery.overview import RecoveryOverview
-from etcd_dr.workflows.recovery.plan import PlanAuthor, plan_recovery, snapshot_with_companions
+from etcd_dr.workflows.recovery.plan import PlanAuthor, plan_recovery, snapshot_with_control_plane_files
 from etcd_dr.workflows.recovery.platform_checks import PlatformChecks
 from etcd_dr.workflows.recovery.separate_nodes import find_obstacles
 from etcd_dr.workflows.recovery.toolset import RecoveryToolset
@@ -126,7 +126,7 @@ class PlanDrafter:
         snapshot = next((stored for stored in snapshots if str(stored.id) == plan.facts.snapshot_id), None)
         restores = snapshot is not None
         if plan.method in (RecoveryMethod.REBUILD, RecoveryMethod.REPLACE):
-            snapshot = snapshot_with_companions(result, plan.chosen) or next(reversed(snapshots), None)
+            snapshot = snapshot_with_control_plane_files(result, plan.chosen) or next(reversed(snapshots), None)
         if snapshot is None or self.archive is None:
             return plan
 

@@ -55,7 +55,7 @@ def record_dry_run(
     may_write = not overview.assessment.store_ownership.is_foreign and not session.no_store_writes
     now = session.context.clock.now()
     verified = None
-    if not checks.failures and selection.method.way is RecoveryMethod.RESTORE:
+    if not checks.failures and selection.method.method is RecoveryMethod.RESTORE:
         passed = PassedDryRun(at=now, by=session.author) if is_own_snapshot else None
         with dialog.waiting_for("verify the snapshot and its control-plane files"):
             check, verified = _verify(selection, snapshot, checked, passed, record=may_write)
@@ -147,8 +147,12 @@ def _describe(outcome: VerifyOutcome) -> Finding:
         return failed_check("snapshot", f"the snapshot is damaged: {outcome.snapshot.damage}", details)
     if (failure := outcome.read_failure) is not None:
         return failed_check("snapshot", failure.message, failure.next_step)
-    if outcome.companions is not None and (outcome.has_damaged_companions or outcome.companions.failure):
-        return warning_check("snapshot", f"the control-plane files are unusable: {outcome.companions.detail}", details)
+    if outcome.control_plane_files is not None and (
+        outcome.has_damaged_control_plane_files or outcome.control_plane_files.failure
+    ):
+        return warning_check(
+            "snapshot", f"the control-plane files are unusable: {outcome.control_plane_files.detail}", details
+        )
     if (error := outcome.store_error) is not None:
         return warning_check(
             "snapshot", f"the snapshot is intact, but the result was not recorded: {error}", error.next_step

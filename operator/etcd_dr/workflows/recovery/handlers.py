@@ -53,7 +53,7 @@ _HANDLERS = (
     handler(steps.CopyData, node_steps.copy_data),
     handler(steps.SetDataAside, node_steps.set_data_aside, undo=node_steps.revert_data),
     handler(steps.PlaceData, node_steps.install_data, undo=node_steps.revert_data),
-    handler(steps.RestoreCompanions, node_steps.restore_companions),
+    handler(steps.RestoreControlPlaneFiles, node_steps.restore_control_plane_files),
     handler(steps.ReplaceFiles, node_steps.replace_files, undo=node_steps.revert_files),
     # The members of a running cluster
     handler(steps.AwaitJoined, cluster_steps.await_joined),
@@ -112,7 +112,7 @@ def describe_lasting_changes(execution: RecoveryExecution) -> list[str]:
             "If a snapshot of the new cluster was saved, it remains in the store, and etcd-dr may report its data as "
             "missing. Restoring that snapshot would repeat the aborted recovery."
         ),
-        steps.RestoreCompanions: "Control-plane files that the recovery restored remain on the nodes.",
+        steps.RestoreControlPlaneFiles: "Control-plane files that the recovery restored remain on the nodes.",
         **platform_steps(execution.plan.platform).abort_warnings,
         steps.LiftFence: STALE_CLIENTS_WARNING,
         steps.RemoveMemberStep: "Removed members do not rejoin the cluster automatically.",

@@ -47,7 +47,7 @@ class Selection:
         with dialog.waiting_for(_INSPECTION):
             overview = self.session.assess(choice)
         _raise_if_cancelled(self.session, self.overview)
-        method = overview.restore if self.method.way is RecoveryMethod.RESTORE else self.method
+        method = overview.restore if self.method.method is RecoveryMethod.RESTORE else self.method
         return replace(self, overview=overview, choice=choice, method=method)
 
 
@@ -115,7 +115,7 @@ def _choose_without_prompts(selection: Selection, request: RestoreRequest, dialo
     overview = selection.overview
     options = selection.choice.options
     method = method_for_new_machines(overview.assessment, overview.candidates, options)
-    if method is not None and method.way is not RecoveryMethod.RESTORE:
+    if method is not None and method.method is not RecoveryMethod.RESTORE:
         return _with_method(selection, method)
     if overview.alternatives and not options.allow_data_loss:
         dialog.show_methods(overview.alternatives)
@@ -138,7 +138,7 @@ def _choose_for_dry_run(selection: Selection, request: RestoreRequest, dialog: R
     try:
         if request.yes:
             return _choose_without_prompts(selection, request, dialog)
-        if method is not None and method.way is not RecoveryMethod.RESTORE:
+        if method is not None and method.method is not RecoveryMethod.RESTORE:
             return _with_method(selection, method)
         _raise_if_restore_is_blocked(selection, request)
     except Cancelled:
@@ -160,9 +160,9 @@ def _choose_with_prompts(selection: Selection, request: RestoreRequest, dialog: 
         method = _ask_among_all_methods(selection, dialog)
     else:
         method = _ask_if_another_method_loses_less(selection, request, dialog)
-    if method.way is RecoveryMethod.NOTHING:
+    if method.method is RecoveryMethod.NOTHING:
         return None
-    if method.way is RecoveryMethod.RESTORE:
+    if method.method is RecoveryMethod.RESTORE:
         selection = _ask_for_key(_ask_for_history(selection, dialog), dialog)
         if request.offers_all_methods:
             selection = _ask_for_restore_point(selection, request, dialog)
@@ -178,7 +178,7 @@ def _choose_with_prompts(selection: Selection, request: RestoreRequest, dialog: 
 
 
 def _with_method(selection: Selection, method: Candidate) -> Selection:
-    choice = selection.choice.with_options(method=method.way, selector=None)
+    choice = selection.choice.with_options(method=method.method, selector=None)
     return replace(selection, choice=choice, method=method, is_confirmed=True)
 
 
@@ -205,7 +205,7 @@ def _ask_if_another_method_loses_less(
     overview = selection.overview
     options = selection.choice.options
     method = method_for_new_machines(overview.assessment, overview.candidates, options)
-    if method is None or method.way is RecoveryMethod.NOTHING:
+    if method is None or method.method is RecoveryMethod.NOTHING:
         rules.raise_if_no_recovery_is_needed(overview.assessment, overview.candidates, options, command=request.command)
         method = overview.restore
         if alternatives := overview.alternatives:
@@ -215,7 +215,7 @@ def _ask_if_another_method_loses_less(
     # An inaccessible node may be running and have newer data, so only the recommended method is safe.
     if selection.session.node_error is not None and not method.is_recommended:
         raise selection.session.node_error
-    if method.way is RecoveryMethod.RESTORE:
+    if method.method is RecoveryMethod.RESTORE:
         _raise_if_restore_is_blocked(selection, request)
     return method
 
@@ -238,7 +238,7 @@ def _ask_for_restore_point(selection: Selection, request: RestoreRequest, dialog
     """Ask how far to roll back a cluster that has quorum and a change log."""
     overview = selection.overview
     log = overview.result.gathered.log.value
-    is_open = selection.choice.options.selector is None and selection.method.moment is None
+    is_open = selection.choice.options.selector is None and selection.method.restore_point is None
     if overview.assessment.quorum is not QuorumStatus.HELD or not is_open or log is None or log.newest is None:
         return selection
     selector = dialog.ask_for_restore_point(until=log.newest.until)

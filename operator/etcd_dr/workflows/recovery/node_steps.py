@@ -18,12 +18,12 @@ from etcd_dr.domain.recovery.assessment import MemberVerdict
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.log_excerpt import quote_explaining_lines
 from etcd_dr.domain.recovery.plan import aside_suffix
-from etcd_dr.domain.snapshots.companions import find_companion
+from etcd_dr.domain.snapshots.control_plane_files import find_control_plane_file
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import NodeError, NodeFault, RecoveryError, SnapshotNotFound
 from etcd_dr.hints import hint
 from etcd_dr.ports.control_plane import POD_NOT_STARTED
-from etcd_dr.workflows.companions import read_companions
+from etcd_dr.workflows.control_plane_files import read_control_plane_files
 from etcd_dr.workflows.recovery.data_directories import built_directory
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.new_writes import check_final_revision
@@ -31,7 +31,7 @@ from etcd_dr.workflows.recovery.node_transfers import download_from_node
 from etcd_dr.workflows.recovery.staging_steps import fetch_on_node
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
-_MAX_COMPANION_SNAPSHOTS = 24
+_MAX_SNAPSHOTS_WITH_FILES = 24
 _STOP_ATTEMPTS = 3
 
 
@@ -180,7 +180,7 @@ def etcd_exited_error(message: str, node_state: NodeReport, *, next_step: str) -
     )
 
 
-def restore_companions(step: steps.RestoreCompanions, execution: RecoveryExecution) -> StepFacts:
+def restore_control_plane_files(step: steps.RestoreControlPlaneFiles, execution: RecoveryExecution) -> StepFacts:
     """Restore each missing control-plane file from the newest eligible snapshot that contains it.
 
     Several snapshots may need to be searched, because the latest may have been taken after the node lost the file.
@@ -189,13 +189,15 @@ def restore_companions(step: steps.RestoreCompanions, execution: RecoveryExecuti
     remaining = list(step.paths)
     written: list[str] = []
     existing: list[str] = []
-    for snapshot in _companion_sources(execution)[:_MAX_COMPANION_SNAPSHOTS]:
-        companions = snapshot.manifest.companions
-        if companions is None:
+    for snapshot in _control_plane_file_sources(execution)[:_MAX_SNAPSHOTS_WITH_FILES]:
+        control_plane_files = snapshot.manifest.control_plane_files
+        if control_plane_files is None:
             raise SnapshotNotFound("the snapshot has no control-plane files", subject=str(snapshot.id))
-        files = read_companions(execution.archive(), snapshot.id, companions, decoder=execution.ports.tools.decoder)
+        files = read_control_plane_files(
+            execution.archive(), snapshot.id, control_plane_files, decoder=execution.ports.tools.decoder
+        )
         for path in tuple(remaining):
-            file = find_companion(files, node=step.node, path=path)
+            file = find_control_plane_file(files, node=step.node, path=path)
             if file is None:
                 continue
             remaining.remove(path)
@@ -212,18 +214,20 @@ def restore_companions(step: steps.RestoreCompanions, execution: RecoveryExecuti
 def replace_files(step: steps.ReplaceFiles, execution: RecoveryExecution) -> StepFacts:
     node = execution.node(step.node)
     deadline = execution.limits.node_deadline
-    companions = next(
+    control_plane_files = next(
         (
-            snapshot.manifest.companions
+            snapshot.manifest.control_plane_files
             for snapshot in trusted_snapshots(execution)
             if str(snapshot.id) == step.snapshot_id
         ),
         None,
     )
-    if companions is None:
+    if control_plane_files is None:
         raise SnapshotNotFound("the snapshot no longer exists or has no control-plane files", subject=step.snapshot_id)
     snapshot_id = SnapshotId.parse(step.snapshot_id)
-    files = read_companions(execution.archive(), snapshot_id, companions, decoder=execution.ports.tools.decoder)
+    files = read_control_plane_files(
+        execution.archive(), snapshot_id, control_plane_files, decoder=execution.ports.tools.decoder
+    )
     by_name = {file.name: file for file in files}
 
     replaced = []
@@ -251,13 +255,13 @@ def trusted_snapshots(execution: RecoveryExecution) -> tuple[Snapshot, ...]:
     return (*catalog.elsewhere, *catalog.snapshots)
 
 
-def _companion_sources(execution: RecoveryExecution) -> list[Snapshot]:
+def _control_plane_file_sources(execution: RecoveryExecution) -> list[Snapshot]:
     source = execution.plan.source
     source_id = source.name if source is not None and source.kind == "snapshot" else ""
     snapshots = [
         snapshot
         for snapshot in reversed(trusted_snapshots(execution))
-        if str(snapshot.id) == source_id or (not source_id and snapshot.manifest.companions is not None)
+        if str(snapshot.id) == source_id or (not source_id and snapshot.manifest.control_plane_files is not None)
     ]
     if not snapshots:
         raise SnapshotNotFound(

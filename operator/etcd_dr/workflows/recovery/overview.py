@@ -55,8 +55,8 @@ class RecoveryOverview:
     def alternatives(self) -> list[Candidate]:
         """The methods that may lose less data than the restore."""
         revision = self.restored_snapshot.summary.revision if self.restored_snapshot is not None else None
-        if self.restore.moment is not None:
-            revision = self.restore.moment.revision
+        if self.restore.restore_point is not None:
+            revision = self.restore.restore_point.revision
         return less_destructive_methods(self.assessment, self.candidates, restore_revision=revision)
 
 
@@ -117,7 +117,7 @@ def _try_key(
 
 
 def _restored_snapshot(candidates: Sequence[Candidate], result: AssessmentResult) -> Snapshot | None:
-    targets = {candidate.target for candidate in candidates if candidate.way is RecoveryMethod.RESTORE}
+    targets = {candidate.target for candidate in candidates if candidate.method is RecoveryMethod.RESTORE}
     snapshots = result.catalog.value.trusted if result.catalog.value else ()
     return next((snapshot for snapshot in snapshots if str(snapshot.id) in targets), None)
 
@@ -129,7 +129,7 @@ def _with_completed_commands(candidate: Candidate, complete_commands: Callable[[
 def _extend_restore_candidate(
     candidate: Candidate, reasons: Sequence[str], switches: Sequence[str], warnings: Sequence[str]
 ) -> Candidate:
-    if candidate.way is not RecoveryMethod.RESTORE:
+    if candidate.method is not RecoveryMethod.RESTORE:
         return candidate
     update = {
         "reasons": (*warnings, *candidate.reasons, *reasons),

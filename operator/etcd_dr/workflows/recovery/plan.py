@@ -13,9 +13,9 @@ from etcd_dr.domain.recovery.assessment import (
 )
 from etcd_dr.domain.recovery.candidate import (
     DEFAULT_OPTIONS,
-    NO_MISSING_COMPANIONS,
+    NO_MISSING_FILES,
     Candidate,
-    MissingCompanions,
+    MissingControlPlaneFiles,
     PlanOptions,
     RecoveryMethod,
 )
@@ -99,7 +99,7 @@ def plan_recovery(
     author: PlanAuthor,
     chosen: Candidate | None = None,
     options: PlanOptions = DEFAULT_OPTIONS,
-    find_lost: Callable[[Snapshot], MissingCompanions] | None = None,
+    find_lost: Callable[[Snapshot], MissingControlPlaneFiles] | None = None,
 ) -> Plan:
     """Create a recovery plan.
 
@@ -111,14 +111,14 @@ def plan_recovery(
     selected = chosen or choose_candidate(candidates, options, assessment=result.assessment)
     rejected = [candidate for candidate in candidates if candidate is not selected]
     rules = planning_rules(result.assessment.platform)
-    needs_files = selected.way in rules.methods_restoring_files
-    companions = snapshot_with_companions(result, selected) if needs_files else None
+    needs_files = selected.method in rules.methods_restoring_files
+    control_plane_files = snapshot_with_control_plane_files(result, selected) if needs_files else None
     plan = build_plan(
         RecoverySituation(result.assessment, result.catalog, options),
         selected,
         origin=author.new_origin(),
         alternatives=rejected,
-        lost_files=find_lost(companions) if find_lost and companions else NO_MISSING_COMPANIONS,
+        lost_files=find_lost(control_plane_files) if find_lost and control_plane_files else NO_MISSING_FILES,
     )
     owners = rules.find_owners(result.assessment) if plan.required_nodes else ()
     return plan.model_copy(
@@ -126,11 +126,11 @@ def plan_recovery(
     )
 
 
-def snapshot_with_companions(result: AssessmentResult, candidate: Candidate) -> Snapshot | None:
+def snapshot_with_control_plane_files(result: AssessmentResult, candidate: Candidate) -> Snapshot | None:
     catalog = result.catalog.value
     for snapshot in catalog.around(candidate.target).timeline.by_preference if catalog else ():
-        is_eligible = candidate.way is not RecoveryMethod.RESTORE or str(snapshot.id) == candidate.target
-        if is_eligible and snapshot.manifest.companions is not None:
+        is_eligible = candidate.method is not RecoveryMethod.RESTORE or str(snapshot.id) == candidate.target
+        if is_eligible and snapshot.manifest.control_plane_files is not None:
             return snapshot
     return None
 

@@ -33,7 +33,7 @@ def check_prerequisites(selection: Selection, request: RestoreRequest, checks: C
     assessment = selection.overview.assessment
     with checks.attempt("journal"):
         raise_if_locked(selection.overview)
-    if method.way is RecoveryMethod.RESTORE:
+    if method.method is RecoveryMethod.RESTORE:
         _check_backup(selection, checks)
     if session.node_error is not None and not method.is_recommended and not request.offers_all_methods:
         with checks.attempt("nodes"):
@@ -42,7 +42,7 @@ def check_prerequisites(selection: Selection, request: RestoreRequest, checks: C
         checks.add(warning_check("nodes", str(session.node_error), session.node_error.next_step))
     elif assessment.server is None:
         checks.add(*_check_node_access(selection), _check_etcd_api(assessment))
-    if method.way in (RecoveryMethod.RESTORE, RecoveryMethod.REBUILD) and assessment.server is None:
+    if method.method in (RecoveryMethod.RESTORE, RecoveryMethod.REBUILD) and assessment.server is None:
         _check_tools(selection, checks)
         session.platform_checks.check_credentials(checks)
 

@@ -17,7 +17,7 @@ from etcd_dr.workflows.recovery.execution import RecoveryExecution
 
 LOG_FINDINGS = ("log.flag_unknown", "log.address")
 """The findings from etcd's old log, which are needed only if the trial has no result."""
-_CHANGES_FILES = (steps.RestoreCompanions, steps.ReplaceFiles)
+_CHANGES_FILES = (steps.RestoreControlPlaneFiles, steps.ReplaceFiles)
 
 
 def try_etcd_settings(

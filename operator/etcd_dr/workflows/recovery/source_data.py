@@ -92,12 +92,12 @@ def fetch_from_store(step: FetchSnapshot, execution: RecoveryExecution) -> StepF
     with execution.workspace.open_download(early_copies=early_copy_paths(execution) if has_disk_space else ()) as files:
         download = _Download(manifest, files, damage.record)
         try:
-            if step.moment is not None:
-                return _fetch_restore_point(step, step.moment, execution, download)
+            if step.restore_point is not None:
+                return _fetch_restore_point(step, step.restore_point, execution, download)
             return _fetch_snapshot(step, execution, download)
         except (SnapshotDamaged, ObjectMissing) as error:
             # With a change log, the error may concern the log instead of the snapshot.
-            store_urls = damage.store_urls if step.moment is not None else execution.archive().root_urls
+            store_urls = damage.store_urls if step.restore_point is not None else execution.archive().root_urls
             error.context = {**error.context, **DataFault.DAMAGED_STORES.record(store_urls)}
             raise
 

@@ -22,7 +22,7 @@ from etcd_dr.domain.recovery.version_comparison import RunningVersions, VersionC
 from etcd_dr.domain.recovery.versions import format_minor_version, server_version
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, EtcdError
-from etcd_dr.workflows.companions import try_read_companions
+from etcd_dr.workflows.control_plane_files import try_read_control_plane_files
 from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.recovery.assess import AssessmentResult
 from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPorts
@@ -56,7 +56,9 @@ def read_restored_control_plane(snapshot: Snapshot, execution: RecoveryExecution
     recorded = _recorded_control_plane(snapshot, execution.plan)
     kubernetes = components.kubernetes_versions
     etcd = components.versions_of(ETCD)
-    if execution.plan.chosen.moment is None:  # Mirror pods are outdated for a moment after an upgrade or a restore.
+    if (
+        execution.plan.chosen.restore_point is None
+    ):  # Mirror pods are outdated for a moment after an upgrade or a restore.
         from_manifests = tuple(set(recorded.kubernetes_versions) - set(stored.kubernetes_versions))
         kubernetes = _with_other_minors(kubernetes, from_manifests)
         etcd = _with_other_minors(etcd, recorded.etcd_versions)
@@ -65,7 +67,7 @@ def read_restored_control_plane(snapshot: Snapshot, execution: RecoveryExecution
         kubernetes or recorded.kubernetes_versions,
         etcd or recorded.etcd_versions,
         components,
-        try_read_companions(execution.archive(), snapshot, decoder=lambda: execution.ports.tools.decoder),
+        try_read_control_plane_files(execution.archive(), snapshot, decoder=lambda: execution.ports.tools.decoder),
     )
 
 
@@ -85,7 +87,7 @@ def _with_other_minors(versions: tuple[str, ...], others: tuple[str, ...]) -> tu
 
 def _recorded_control_plane(snapshot: Snapshot, plan: Plan) -> RestoredControlPlane:
     etcd = format_minor_version(server_version(snapshot.manifest))
-    at = plan.chosen.moment.at if plan.chosen.moment is not None else snapshot.taken_at
+    at = plan.chosen.restore_point.at if plan.chosen.restore_point is not None else snapshot.taken_at
     return RestoredControlPlane(at, snapshot.summary.kubernetes_versions, (etcd,) if etcd else ())
 
 
@@ -131,7 +133,7 @@ class VersionSurvey:
             s.summary.kubernetes_versions for s in self.result.snapshots_for(self.plan) if s.order > self.snapshot.order
         )
         versions = self.snapshot.summary.kubernetes_versions
-        return self.plan.chosen.moment is not None and not are_same_versions(next(later, versions), versions)
+        return self.plan.chosen.restore_point is not None and not are_same_versions(next(later, versions), versions)
 
     def read_reported_versions(self) -> RunningVersions:
         """Return the newest version that the cluster has reported, for nodes that do not reveal theirs."""

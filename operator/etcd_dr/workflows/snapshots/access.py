@@ -49,11 +49,13 @@ def with_access_checked(archive: Archive, catalog: Catalog) -> Catalog:
         return catalog
     layout = archive.layout
     files = find_files_snapshot(source, catalog.snapshots)
-    has_companions = files.summary.companions_bytes is not None
+    has_control_plane_files = files.summary.control_plane_files_bytes is not None
     is_external = source.summary.external_file is not None  # The files of other tools are read only once.
     checked = replace(
         source,
         read_failure=find_read_failure(archive, layout.data(source.id), opens=not is_external),
-        companions_failure=find_read_failure(archive, layout.companions(files.id)) if has_companions else None,
+        control_plane_files_failure=find_read_failure(archive, layout.control_plane_files(files.id))
+        if has_control_plane_files
+        else None,
     )
     return replace(catalog, snapshots=tuple(checked if other is source else other for other in catalog.snapshots))

@@ -91,7 +91,7 @@ def commit_snapshot(
         discard_folder(archive, manifest.snapshot_id)
         raise
     previous = read_unreferenced_snapshots(archive) if archive.store.signatures.public_key else ()
-    manifest = manifest.replace(proofs_at_commit=written, previous=previous)
+    manifest = manifest.replace(verifications_at_commit=written, previous=previous)
     if confirm is not None:
         try:
             confirm(manifest)

@@ -13,7 +13,7 @@ from etcd_dr.domain.nodes.expectations import ControlPlaneFacts
 from etcd_dr.domain.nodes.kms import KMS_PREFIX
 from etcd_dr.domain.objects.components import API_SERVER_KEYS, CONTROL_PLANE_ROLE, NODE_KEYS
 from etcd_dr.domain.protobuf import encode_field
-from etcd_dr.domain.snapshots.rebuild_check import (
+from etcd_dr.domain.snapshots.reprovision_check import (
     CLUSTER_INFO,
     EXTENSION_AUTHENTICATION,
     ROOT_CA,

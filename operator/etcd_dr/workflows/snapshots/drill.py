@@ -9,7 +9,7 @@
 7. Record the `restorable` verification.
 
 The snapshot is always tested without the change log first, because the retention policy and older etcd-dr releases rely
-on that result. If step 6 fails, the failure is recorded in `drill.moment`, and the snapshot is not marked as damaged.
+on that result. If step 6 fails, the failure is recorded in `drill.restore_point`, and the snapshot is not marked as damaged.
 
 The drill's files are always removed. If a problem is unrelated to the snapshot, such as a missing key or a full disk,
 an error is raised and no result is recorded.
@@ -38,7 +38,7 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.log_causes import format_log_excerpt
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.recovery.versions import server_version
-from etcd_dr.domain.snapshots.companions import CompanionFile
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import (
@@ -81,7 +81,7 @@ from etcd_dr.workflows.snapshots.database import PlainFile, verify_intact
 from etcd_dr.workflows.snapshots.expectations import find_expectations
 from etcd_dr.workflows.snapshots.key_files import KeyFileDependencies, try_stored_key_files
 from etcd_dr.workflows.snapshots.member_comparison import MemberComparison
-from etcd_dr.workflows.snapshots.rebuild_check import with_stored_rebuild_check
+from etcd_dr.workflows.snapshots.reprovision_check import with_stored_reprovision_check
 from etcd_dr.workflows.transfer import ReadBackResult, fetch_snapshot
 
 _MEMBER = "drill"
@@ -131,7 +131,7 @@ class DrillOutcome:
 
     @property
     def failed_restore_point(self) -> PointInTimeDrillResult | None:
-        restore_point = self.record.moment
+        restore_point = self.record.restore_point
         return (
             restore_point if restore_point is not None and restore_point.result is VerificationResult.FAILED else None
         )
@@ -148,7 +148,7 @@ def drill_restore(
     record: bool = True,
     server: EtcdVersion | None = None,
     has_other_stores: bool = False,
-    node_files: Sequence[CompanionFile] = (),
+    node_files: Sequence[ControlPlaneFile] = (),
 ) -> DrillOutcome:
     """Run a restore drill on a snapshot.
 
@@ -193,7 +193,7 @@ class _Drill:
     restore_point: DrillRestorePoint | None
     records_results: bool
     has_copies: bool
-    node_files: Sequence[CompanionFile]
+    node_files: Sequence[ControlPlaneFile]
     damaged_stores: set[str] = field(default_factory=set)
     damage_record_error: StoreError | None = None
     phases: list[Phase] = field(default_factory=list)
@@ -231,7 +231,7 @@ class _Drill:
                 self.key_files = try_stored_key_files(
                     plain, self.snapshot.manifest, dependencies=dependencies, node_files=self.node_files
                 )
-                self.expects = with_stored_rebuild_check(
+                self.expects = with_stored_reprovision_check(
                     self.expects, plain, self.snapshot, trials=self.key_files, dependencies=dependencies
                 )
                 data_dir = directory / f"{_MEMBER}.etcd"
@@ -440,7 +440,7 @@ class _Drill:
             restored_with=self.restored_with,
             started_with=self.started_with,
             keys_compared=self.keys_compared,
-        ).replace(moment=self.restore_point_result)
+        ).replace(restore_point=self.restore_point_result)
         verification = Verification(
             level=VerificationLevel.RESTORABLE,
             result=combine_drill_checks(self.checks),

@@ -334,7 +334,7 @@ class FolderReader:
 
 def _embedded_verification(manifest: Manifest, name: VerificationName) -> Verification | None:
     """Return the manifest's embedded copy of a verification result, if any. Using the copy saves a request."""
-    embedded = manifest.proofs_at_commit.get(str(name))
+    embedded = manifest.verifications_at_commit.get(str(name))
     if embedded is None:
         return None
     with suppress(ValueError):

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from etcd_dr.domain.layout import COMPANIONS_NAME, DATA_NAME, MANIFEST_NAME, SnapshotId
+from etcd_dr.domain.layout import CONTROL_PLANE_FILES_NAME, DATA_NAME, MANIFEST_NAME, SnapshotId
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog, RemovedSnapshot
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenObject, HiddenSnapshot, first_deletion_time
@@ -98,13 +98,17 @@ def _find_hidden(
 
 
 def _complete_folders(catalog: Catalog, folders: Iterable[SnapshotFolder]) -> set[str]:
-    with_companions = {
-        snapshot.summary.id for snapshot in catalog.all_snapshots if snapshot.summary.companions_bytes is not None
+    with_control_plane_files = {
+        snapshot.summary.id
+        for snapshot in catalog.all_snapshots
+        if snapshot.summary.control_plane_files_bytes is not None
     }
     complete = set()
     for folder in folders:
-        lacks_companions = folder.name in with_companions and folder.find(COMPANIONS_NAME) is None
-        if folder.manifest is not None and folder.find(DATA_NAME) is not None and not lacks_companions:
+        lacks_control_plane_files = (
+            folder.name in with_control_plane_files and folder.find(CONTROL_PLANE_FILES_NAME) is None
+        )
+        if folder.manifest is not None and folder.find(DATA_NAME) is not None and not lacks_control_plane_files:
             complete.add(folder.name)
     return complete
 
@@ -116,7 +120,7 @@ def _hidden_snapshot(
     for required in (MANIFEST_NAME, DATA_NAME):
         if required not in hidden and (listed is None or listed.find(required) is None):
             return None
-    parts = [hidden[part] for part in (MANIFEST_NAME, DATA_NAME, COMPANIONS_NAME) if part in hidden]
+    parts = [hidden[part] for part in (MANIFEST_NAME, DATA_NAME, CONTROL_PLANE_FILES_NAME) if part in hidden]
     if not parts:
         return None
     deleted_at = first_deletion_time(parts)

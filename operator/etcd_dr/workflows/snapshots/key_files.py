@@ -11,16 +11,16 @@ from typing import Protocol
 from etcd_dr import boltdb
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.objects.stored import read_object
-from etcd_dr.domain.snapshots.companions import CompanionFile, CompanionLimits
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile, ControlPlaneFileLimits
 from etcd_dr.domain.snapshots.key_files import ENCRYPTED_PREFIXES, is_key_file, key_files_in_use
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.encryption_at_rest import ReadKeys, ValueDecryptor
-from etcd_dr.ports.files import CompanionSource, GatheredFiles
+from etcd_dr.ports.files import ControlPlaneFileSource, GatheredFiles
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.companions import read_companions
+from etcd_dr.workflows.control_plane_files import read_control_plane_files
 
 _SAMPLES_PER_KEY = 5
 _QUICK_SCAN_KEYS = 5000
@@ -56,7 +56,7 @@ class KeyFiles:
     """
 
     read: ReadKeys
-    configured: CompanionSource | None = None
+    configured: ControlPlaneFileSource | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +70,7 @@ class EncryptedSample:
 
 
 def try_key_files(
-    plain: Path, files: Sequence[CompanionFile], *, key_files: KeyFiles, context: Context, is_quick: bool = False
+    plain: Path, files: Sequence[ControlPlaneFile], *, key_files: KeyFiles, context: Context, is_quick: bool = False
 ) -> tuple[KeyFileTrial, ...]:
     """Test each EncryptionConfiguration file against a sample of the database's encrypted values.
 
@@ -83,7 +83,7 @@ def try_key_files(
     try:
         configured = GatheredFiles()
         if key_files.configured is not None:
-            configured = key_files.configured.gather(limits=CompanionLimits(), cancellation=context.cancellation)
+            configured = key_files.configured.gather(limits=ControlPlaneFileLimits(), cancellation=context.cancellation)
         in_use = key_files_in_use(files) | {file.name for file in configured.files}
         by_name = {file.name: file for file in (*files, *configured.files)}
         candidates = [file for file in by_name.values() if file.name in in_use or is_key_file(file)]
@@ -113,20 +113,20 @@ def try_key_files(
 
 
 def try_stored_key_files(
-    plain: Path, manifest: Manifest, *, dependencies: KeyFileDependencies, node_files: Sequence[CompanionFile] = ()
+    plain: Path, manifest: Manifest, *, dependencies: KeyFileDependencies, node_files: Sequence[ControlPlaneFile] = ()
 ) -> tuple[KeyFileTrial, ...]:
     """Test whether the EncryptionConfiguration files stored with a snapshot can decrypt its values.
 
     If the stored files cannot be read, the earlier test results from the manifest are returned. `node_files` are
     the current files of the nodes, which are tested in place of their stored versions.
     """
-    files: Sequence[CompanionFile] = ()
+    files: Sequence[ControlPlaneFile] = ()
     if dependencies.key_files is None:
         return manifest.key_files
-    if manifest.companions is not None:
+    if manifest.control_plane_files is not None:
         try:
-            files = read_companions(
-                dependencies.archive, manifest.snapshot_id, manifest.companions, decoder=dependencies.decoder
+            files = read_control_plane_files(
+                dependencies.archive, manifest.snapshot_id, manifest.control_plane_files, decoder=dependencies.decoder
             )
         except Cancelled:
             raise
@@ -177,7 +177,7 @@ def sample_encrypted_values(
 
 
 def try_key_file(
-    file: CompanionFile, samples: Sequence[EncryptedSample], read: ReadKeys, *, is_in_use: bool
+    file: ControlPlaneFile, samples: Sequence[EncryptedSample], read: ReadKeys, *, is_in_use: bool
 ) -> KeyFileTrial:
     try:
         keys = read(file.body, file.name)

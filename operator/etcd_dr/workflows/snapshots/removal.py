@@ -377,7 +377,7 @@ def build_removal_record(snapshot: Snapshot, *, at: datetime, by: str, reason: s
         revision=manifest.database.revision,
         database_bytes=manifest.database.size_bytes,
         was_vouched_for=is_trusted,
-        proofs=tuple(
+        verifications=tuple(
             PastVerification(
                 level=verification.level,
                 result=verification.result,

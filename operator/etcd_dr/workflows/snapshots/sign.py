@@ -143,8 +143,8 @@ def _problem(outcome: VerifyOutcome) -> str:
     ]
     if failures:
         return "; ".join(f"{verification.level}: {verification.detail}" for verification in failures)
-    if outcome.has_damaged_companions and outcome.companions is not None:
-        return f"control-plane files: {outcome.companions.detail}"
+    if outcome.has_damaged_control_plane_files and outcome.control_plane_files is not None:
+        return f"control-plane files: {outcome.control_plane_files.detail}"
     return ""
 
 

@@ -1,7 +1,7 @@
 """Takes a snapshot, from choosing a member to committing the manifest.
 
 1. Remove scratch files left by killed processes.
-2. Collect the control-plane files, if any are configured (companions.py), and read the earlier backups (ancestry.py).
+2. Collect the control-plane files, if any are configured (control_plane_files.py), and read the earlier backups (ancestry.py).
 3. Query the members and choose the source member (domain/snapshots/member_choice.py).
 4. Use the cluster ID to check that the store prefix belongs to this cluster (claim.py). Before step 6, ownership is
    also checked against the content of the database.
@@ -38,7 +38,7 @@ from etcd_dr.domain.snapshots.ancestry import Relation
 from etcd_dr.domain.snapshots.backup_rules import get_backup_rules
 from etcd_dr.domain.snapshots.clones import CLONE_HINT, describe_clone
 from etcd_dr.domain.snapshots.key_files import find_key_file_problem
-from etcd_dr.domain.snapshots.manifest import CompanionsFacts, KeyFileTrial, Manifest, SourceFacts
+from etcd_dr.domain.snapshots.manifest import ControlPlaneFilesFacts, KeyFileTrial, Manifest, SourceFacts
 from etcd_dr.domain.snapshots.member_choice import MemberChoice, RankedMember, choose_member, no_candidate_error
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification, VerificationResult
@@ -61,7 +61,11 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Pause, Phase
 from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.ports.files import GatheredFiles
-from etcd_dr.workflows.companions import CompanionRequest, gather_companions, store_companions
+from etcd_dr.workflows.control_plane_files import (
+    ControlPlaneFileRequest,
+    gather_control_plane_files,
+    store_control_plane_files,
+)
 from etcd_dr.workflows.defragmentation_record import await_defragmentation
 from etcd_dr.workflows.dependencies import ensure_configured
 from etcd_dr.workflows.health.observe_members import LiveCluster, observe_members
@@ -83,7 +87,7 @@ from etcd_dr.workflows.snapshots.commit import (
 )
 from etcd_dr.workflows.snapshots.expectations import find_expectations
 from etcd_dr.workflows.snapshots.key_files import try_key_files
-from etcd_dr.workflows.snapshots.rebuild_check import with_rebuild_check
+from etcd_dr.workflows.snapshots.reprovision_check import with_reprovision_check
 from etcd_dr.workflows.snapshots.verify import VerifyDependencies
 
 RECOVERY_REASON = "recovery"
@@ -98,7 +102,7 @@ class TakeSnapshotDependencies(AttemptDependencies, VerifyDependencies, Protocol
     """
 
     @property
-    def companions(self) -> CompanionRequest | None: ...
+    def control_plane_files(self) -> ControlPlaneFileRequest | None: ...
 
     @property
     def connector(self) -> EtcdConnector: ...
@@ -186,7 +190,7 @@ class _SnapshotRun:
     failed_attempts: list[FailedAttempt] = field(default_factory=list)
     phases: list[Phase] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
-    companion_files: GatheredFiles | None = None
+    control_plane_files: GatheredFiles | None = None
     key_files: tuple[KeyFileTrial, ...] = ()
     misrecorded: tuple[MisrecordedMember, ...] = ()
     expects: Expectations | None = None
@@ -201,7 +205,7 @@ class _SnapshotRun:
         self.dependencies.archive.store.signatures.check_can_sign()
         for name in self.dependencies.scratch.sweep():  # 1
             self.dependencies.archive.emit("scratch.swept", level="warning", file=name)
-        self.companion_files = self._gather_companions()  # 2
+        self.control_plane_files = self._gather_control_plane_files()  # 2
         self.predecessors = Predecessors.read(self.dependencies.archive)
         choice, member_list, received = self._receive()  # 3 to 5
         self.warnings += received.source.warnings
@@ -262,12 +266,12 @@ class _SnapshotRun:
     def _seconds_since(self, started: float) -> float:
         return self.dependencies.context.clock.monotonic() - started
 
-    def _gather_companions(self) -> GatheredFiles | None:
-        if self.dependencies.companions is None:
+    def _gather_control_plane_files(self) -> GatheredFiles | None:
+        if self.dependencies.control_plane_files is None:
             return None
         started = self.dependencies.context.clock.monotonic()
-        gathered = gather_companions(
-            self.dependencies.companions, encoder=self.dependencies.encoder, context=self.dependencies.context
+        gathered = gather_control_plane_files(
+            self.dependencies.control_plane_files, encoder=self.dependencies.encoder, context=self.dependencies.context
         )
         for missing in gathered.missing:
             self.warnings.append(f"control-plane file {missing.name} is missing: {missing.reason}")
@@ -348,12 +352,12 @@ class _SnapshotRun:
         if self.hooks.inspect is not None:
             self.hooks.inspect(plain)
         if self.dependencies.key_files is not None:
-            files = self.companion_files.files if self.companion_files is not None else ()
+            files = self.control_plane_files.files if self.control_plane_files is not None else ()
             self.expects = with_manifest_versions(self.expects, files)
             self.key_files = try_key_files(
                 plain, files, key_files=self.dependencies.key_files, context=self.dependencies.context, is_quick=True
             )
-            self.expects = with_rebuild_check(
+            self.expects = with_reprovision_check(
                 self.expects,
                 plain,
                 files,
@@ -450,12 +454,12 @@ class _SnapshotRun:
         self, received: ReceivedSnapshot, member_list: MemberList | None, *, quorum_revision: int | None
     ) -> Snapshot:
         dependencies = self.dependencies
-        gathered = self.companion_files
+        gathered = self.control_plane_files
         started = dependencies.context.clock.monotonic()
-        companions = None
+        control_plane_files = None
         if gathered is not None:
             try:
-                companions = store_companions(
+                control_plane_files = store_control_plane_files(
                     dependencies.archive, received.snapshot_id, gathered, encoder=dependencies.encoder
                 )
             except (StoreError, Cancelled):
@@ -468,7 +472,7 @@ class _SnapshotRun:
         may_lag = quorum_revision is None or received.status.current_revision < quorum_revision
         snapshot = commit_snapshot(
             dependencies.archive,
-            self._with_ancestry(self._manifest(received, member_list, companions, may_lag=may_lag)),
+            self._with_ancestry(self._manifest(received, member_list, control_plane_files, may_lag=may_lag)),
             received.verifications,
             confirm=self.hooks.confirm,
         )
@@ -478,7 +482,7 @@ class _SnapshotRun:
             self.dependencies.archive.emit(
                 "key_files.do_not_open", level="warning", file=key_problem.about, reason=key_problem.summary
             )
-        self._warn_of_rebuild_problems(snapshot)
+        self._warn_of_reprovision_problems(snapshot)
         self._warn_of_ancestry(snapshot)
         manifest = snapshot.manifest
         if not snapshot.signature.is_acceptable:
@@ -512,11 +516,11 @@ class _SnapshotRun:
             problem = f"this snapshot lacks data that is in snapshot {parent} or its change log. Check the cluster:"
             self.warnings.append(hint(problem, ShellCommand("etcd-dr status")))
 
-    def _warn_of_rebuild_problems(self, snapshot: Snapshot) -> None:
+    def _warn_of_reprovision_problems(self, snapshot: Snapshot) -> None:
         """Warn if the control-plane files are insufficient. If there are none, the readiness check reports it."""
-        if self.companion_files is None or self.expects is None:
+        if self.control_plane_files is None or self.expects is None:
             return
-        for problem in self.expects.rebuild or ():
+        for problem in self.expects.reprovision or ():
             if not problem.is_unknown:
                 self.warnings.append(
                     hint(f"{problem.summary}. To see the fix, run:", ShellCommand("etcd-dr status readiness"))
@@ -533,7 +537,7 @@ class _SnapshotRun:
         self,
         received: ReceivedSnapshot,
         member_list: MemberList | None,
-        companions: CompanionsFacts | None,
+        control_plane_files: ControlPlaneFilesFacts | None,
         *,
         may_lag: bool,
     ) -> Manifest:
@@ -576,7 +580,7 @@ class _SnapshotRun:
             is_confirmed=request.confirms_data,
             may_lag=may_lag,
             labels=dict(request.labels),
-            companions=companions,
+            control_plane_files=control_plane_files,
             key_files=self.key_files,
             expects=self._expectations(),
             changes=received.changes,
@@ -588,12 +592,12 @@ class _SnapshotRun:
         )
 
     def _expectations(self) -> Expectations | None:
-        if self.companion_files is None:
+        if self.control_plane_files is None:
             return self.expects
         # Imported here so that a snapshot without control-plane files does not load the node models.
-        from etcd_dr.workflows.nodes.compare import describe_companions  # noqa: PLC0415
+        from etcd_dr.workflows.nodes.compare import describe_control_plane_files  # noqa: PLC0415
 
-        nodes = describe_companions(self.companion_files.files, self.dependencies.context)
+        nodes = describe_control_plane_files(self.control_plane_files.files, self.dependencies.context)
         return (self.expects or Expectations()).replace(nodes=nodes)
 
     def _log_commit(self, snapshot: Snapshot, member: str) -> None:

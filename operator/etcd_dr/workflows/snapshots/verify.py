@@ -36,13 +36,13 @@ from etcd_dr.errors import (
 )
 from etcd_dr.ports.etcd import EtcdConnector, EtcdLogin
 from etcd_dr.ports.files import ScratchSpace
-from etcd_dr.workflows.companions import check_companions
+from etcd_dr.workflows.control_plane_files import check_control_plane_files
 from etcd_dr.workflows.health.observe_members import observe_members
 from etcd_dr.workflows.snapshots.commit import database_facts, record_verifications
 from etcd_dr.workflows.snapshots.database import PlainFile, verify_consistent, verify_intact
 from etcd_dr.workflows.snapshots.expectations import find_expectations
 from etcd_dr.workflows.snapshots.key_files import KeyFileDependencies, try_stored_key_files
-from etcd_dr.workflows.snapshots.rebuild_check import with_stored_rebuild_check
+from etcd_dr.workflows.snapshots.reprovision_check import with_stored_reprovision_check
 from etcd_dr.workflows.transfer import DecodedSnapshot, ReadBackResult, decode_stored, read_back, read_error_result
 
 if TYPE_CHECKING:  # this module loads numpy
@@ -76,7 +76,7 @@ class SkippedVerification:
 class VerifyOutcome:
     """The result of verifying a snapshot. `snapshot` is updated with the results.
 
-    `companions` is None if the snapshot has no control-plane files. `key_files` comes from the manifest if the snapshot
+    `control_plane_files` is None if the snapshot has no control-plane files. `key_files` comes from the manifest if the snapshot
     could not be opened.
     """
 
@@ -85,7 +85,7 @@ class VerifyOutcome:
     skipped: tuple[SkippedVerification, ...]
     duration_seconds: float
     store_error: StoreError | None = None
-    companions: ReadBackResult | None = None
+    control_plane_files: ReadBackResult | None = None
     key_files: tuple[KeyFileTrial, ...] = ()
     changes: ChangeLogVerification | None = None
     """The result of `verify_changes`, or None if the change log was not checked."""
@@ -95,18 +95,18 @@ class VerifyOutcome:
     @property
     def obstacle(self) -> Failure | None:
         """The first error that left a part of the backup unchecked, although the options allowed checking it."""
-        companions = self.companions.failure if self.companions is not None else None
+        control_plane_files = self.control_plane_files.failure if self.control_plane_files is not None else None
         changes = self.changes.store_failure if self.changes is not None else None
-        return self.read_failure or companions or changes
+        return self.read_failure or control_plane_files or changes
 
     @property
     def store_error_message(self) -> str | None:
         return str(self.store_error) if self.store_error is not None else None
 
     @property
-    def has_damaged_companions(self) -> bool:
+    def has_damaged_control_plane_files(self) -> bool:
         """Whether the control-plane files are damaged. The database itself may still be intact."""
-        return self.companions is not None and self.companions.result is VerificationResult.FAILED
+        return self.control_plane_files is not None and self.control_plane_files.result is VerificationResult.FAILED
 
     @property
     def has_wrong_changes(self) -> bool:
@@ -159,11 +159,11 @@ class _VerificationRun:
             self._verify_decoded(downloaded, DecodedSnapshot.of_fetched(self.manifest))
         else:
             self._decode_and_verify()
-        facts = self.manifest.companions
-        companions = None
+        facts = self.manifest.control_plane_files
+        control_plane_files = None
         store_error = None
         if facts is not None:  # control-plane files are checked, but do not affect the database's verification
-            companions = check_companions(self.dependencies.archive, self.snapshot.id, facts)
+            control_plane_files = check_control_plane_files(self.dependencies.archive, self.snapshot.id, facts)
         if record:
             store_error = record_verifications(self.dependencies.archive, self.snapshot.id, self.verifications)
         outcome = VerifyOutcome(
@@ -172,7 +172,7 @@ class _VerificationRun:
             skipped=tuple(self.skipped),
             store_error=store_error,
             duration_seconds=clock.monotonic() - started,
-            companions=companions,
+            control_plane_files=control_plane_files,
             key_files=self.manifest.key_files if self.key_files is None else self.key_files,
             read_failure=self.read_failure,
         )
@@ -232,7 +232,7 @@ class _VerificationRun:
         expectations = find_expectations(
             plain, cluster=self.manifest.cluster, login=dependencies.login, context=dependencies.context, known=known
         )
-        expectations = with_stored_rebuild_check(
+        expectations = with_stored_reprovision_check(
             expectations, plain, self.snapshot, trials=self.key_files or (), dependencies=dependencies
         )
         if expectations != self.manifest.expects or expectations != known:

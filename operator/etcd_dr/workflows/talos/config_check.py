@@ -12,7 +12,7 @@ from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.recovery.blockers import check_environment
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.snapshots.companions import CompanionFile
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
 from etcd_dr.domain.talos.config_comparison import ExpectedSecrets, check_firewalls, compare_secrets
 from etcd_dr.domain.talos.machine_config import MachineConfig, parse_machine_config
 from etcd_dr.domain.talos.new_machines import edit_config_hint
@@ -56,7 +56,7 @@ def find_config_differences(
     if data is not None:
         expected = replace(expected, facts=data.facts)
         if data.samples and (key_files := ports.tools.key_files) is not None:
-            files = (CompanionFile(node, 0o600, body) for node, body in configs.items())
+            files = (ControlPlaneFile(node, 0o600, body) for node, body in configs.items())
             trials = [try_key_file(file, data.samples, key_files.read, is_in_use=True) for file in files]
     peers = read_peers(step, plan, ports, configs)
     return [

@@ -12,10 +12,10 @@ from dataclasses import dataclass, field, replace
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.recovery.assessment import NodeInspection
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.companions import CompanionFile
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
 from etcd_dr.domain.snapshots.file_coverage import machine_config_host
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.talos.machine_config import StoredConfig, companion_host, parse_machine_config
+from etcd_dr.domain.talos.machine_config import StoredConfig, control_plane_file_host, parse_machine_config
 from etcd_dr.domain.talos.reports import maintenance_machine, with_maintenance_machine
 from etcd_dr.domain.talos.secrets import fingerprint_machine_config, read_authority
 from etcd_dr.domain.talos.steps import TalosConfigStep
@@ -29,7 +29,7 @@ from etcd_dr.errors import (
 from etcd_dr.hints import hint
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.companions import read_companions
+from etcd_dr.workflows.control_plane_files import read_control_plane_files
 from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.talos.access import talos_access
@@ -61,10 +61,10 @@ def read_stored_configs(
     errors: list[EtcdDrError] = []
     for snapshot in reversed(snapshots[-_MAX_SNAPSHOTS:]):
         hosts = set(snapshot.summary.machine_config_hosts) - seen
-        if not hosts or (facts := snapshot.manifest.companions) is None:
+        if not hosts or (facts := snapshot.manifest.control_plane_files) is None:
             continue
         try:
-            files = read_companions(archive, snapshot.id, facts, decoder=decoder())
+            files = read_control_plane_files(archive, snapshot.id, facts, decoder=decoder())
             configs = [_parse(file, snapshot, catalog) for file in files if machine_config_host(file.name) in hosts]
         except Cancelled:
             raise
@@ -83,7 +83,7 @@ def parse_user_config(path: str, body: bytes) -> ConfigFile:
     return ConfigFile(StoredConfig("", "", _digest(body), parse_machine_config(body), path=path), *read_authority(body))
 
 
-def _parse(file: CompanionFile, snapshot: Snapshot, catalog: Catalog) -> ConfigFile:
+def _parse(file: ControlPlaneFile, snapshot: Snapshot, catalog: Catalog) -> ConfigFile:
     try:
         settings = parse_machine_config(file.body)
         fingerprint_machine_config(file.name, file.body)
@@ -92,7 +92,7 @@ def _parse(file: CompanionFile, snapshot: Snapshot, catalog: Catalog) -> ConfigF
         message = f"the machine configuration {file.name} is invalid: {error}"
         raise SnapshotDamaged(message, subject=f"snapshot {snapshot.id}") from None
     host = machine_config_host(file.name)
-    members = (m.name for m in snapshot.manifest.topology if companion_host(m.talos_address) == host)
+    members = (m.name for m in snapshot.manifest.topology if control_plane_file_host(m.talos_address) == host)
     stored = StoredConfig(
         snapshot_id=str(snapshot.id),
         host=host,
@@ -149,10 +149,10 @@ def read_planned_config(step: TalosConfigStep, ports: RecoveryPorts) -> bytes:
     archive = ports.tools.archive if ports.has_store else None
     snapshots = read_catalog(archive).all_snapshots if archive is not None else ()
     snapshot = next((snapshot for snapshot in snapshots if snapshot.summary.id == step.snapshot_id), None)
-    facts = snapshot.manifest.companions if snapshot is not None else None
+    facts = snapshot.manifest.control_plane_files if snapshot is not None else None
     if archive is None or snapshot is None or facts is None:
         raise SnapshotNotFound("the snapshot is unavailable or has no control-plane files", subject=step.snapshot_id)
-    files = read_companions(archive, snapshot.id, facts, decoder=ports.tools.decoder)
+    files = read_control_plane_files(archive, snapshot.id, facts, decoder=ports.tools.decoder)
     body = next((file.body for file in files if file.name == step.file), b"")
     if _digest(body) != step.digest:
         raise RecoveryError(

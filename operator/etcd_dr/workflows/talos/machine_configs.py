@@ -9,14 +9,14 @@ from etcd_dr.concurrency import run_all
 from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.expectations import ControlPlaneFacts
-from etcd_dr.domain.snapshots.companions import CompanionFile, parse_name
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile, parse_name
 from etcd_dr.domain.snapshots.file_coverage import machine_config_host
 from etcd_dr.domain.snapshots.file_sources import describe_secret_changes, find_files_snapshot
-from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
+from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.talos.config_comparison import ExpectedSecrets, compare_secrets
 from etcd_dr.domain.talos.config_documents import get, strings
-from etcd_dr.domain.talos.machine_config import companion_host, parse_machine_config
+from etcd_dr.domain.talos.machine_config import control_plane_file_host, parse_machine_config
 from etcd_dr.domain.talos.maintenance import ADDRESSES
 from etcd_dr.domain.talos.node_state import CLUSTER_MEMBERS, ENDPOINTS, PeerSources
 from etcd_dr.domain.talos.secrets import fingerprint_machine_config
@@ -24,11 +24,11 @@ from etcd_dr.errors import EtcdError, NodeFault
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.talos import TalosFleet, TalosNode
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.companions import try_read_companions
+from etcd_dr.workflows.control_plane_files import try_read_control_plane_files
 from etcd_dr.workflows.markers import read_combined_marker
 from etcd_dr.workflows.nodes.compare import RestoreEnvironment
 
-_WRONG_FILES = (RebuildCode.CA_MISMATCH, RebuildCode.SECRETS_UNREADABLE)
+_WRONG_FILES = (ReprovisionCode.CA_MISMATCH, ReprovisionCode.SECRETS_UNREADABLE)
 
 
 def read_node_config(fleet: TalosFleet, name: str, *, deadline: float) -> bytes:
@@ -59,21 +59,21 @@ def read_peer_sources(node: TalosNode, deadline: float) -> PeerSources:
     )
 
 
-def read_control_plane_configs(fleet: TalosFleet, *, deadline: float) -> list[CompanionFile]:
+def read_control_plane_configs(fleet: TalosFleet, *, deadline: float) -> list[ControlPlaneFile]:
     """Return the configurations of the control-plane nodes that respond, named as they would be in a snapshot."""
 
-    def read(address: str) -> CompanionFile | None:
+    def read(address: str) -> ControlPlaneFile | None:
         with suppress(EtcdError, NodeFault):
             body = read_node_config(fleet, address, deadline=deadline)
             if parse_machine_config(body).machine_type != "worker":
-                return CompanionFile(f"{companion_host(address)}{MACHINE_CONFIG_PATH}", 0o600, body)
+                return ControlPlaneFile(f"{control_plane_file_host(address)}{MACHINE_CONFIG_PATH}", 0o600, body)
         return None
 
     return [file for file in run_all(read, fleet.nodes()) if file is not None]
 
 
 def compare_machine_configs(
-    configs: Sequence[CompanionFile], snapshot: Snapshot, environment: RestoreEnvironment
+    configs: Sequence[ControlPlaneFile], snapshot: Snapshot, environment: RestoreEnvironment
 ) -> Iterator[EnvironmentDifference]:
     """Compare the secrets in the nodes' current configurations with the secrets that a snapshot expects."""
     snapshots = environment.read_snapshots()
@@ -89,14 +89,14 @@ def read_expected_secrets(
     if not snapshot.summary.machine_config_hosts:
         files = find_files_snapshot(snapshot, [older for older in snapshots if older.order < snapshot.order])
     expects = files.manifest.expects
-    problems = (expects.rebuild if expects is not None else None) or ()
+    problems = (expects.reprovision if expects is not None else None) or ()
     is_contradicted = any(describe_secret_changes(snapshot, files)) or any(p.code in _WRONG_FILES for p in problems)
 
     nodes = []
     config = b""
     if files.summary.machine_config_hosts and not is_contradicted:
         nodes = list((expects.nodes if expects is not None else None) or ())
-        for file in try_read_companions(archive, files, decoder=decoder):
+        for file in try_read_control_plane_files(archive, files, decoder=decoder):
             with suppress(ValueError):  # Verifications report an invalid file.
                 if host := machine_config_host(file.name):
                     nodes.append(fingerprint_machine_config(host, file.body))

@@ -23,8 +23,8 @@ from etcd_dr.domain.upgrades.inspection import UpgradeInspection
 from etcd_dr.domain.upgrades.report import UpgradeReport
 from etcd_dr.errors import (
     NoUsableMember,
-    ProofFailed,
     SnapshotDamaged,
+    SnapshotVerificationFailed,
     UsageError,
 )
 from etcd_dr.hints import ShellCommand, hint
@@ -141,7 +141,7 @@ def take_rollback_snapshot(
     Raises UsageError if the report contains critical findings, because the snapshot would contain the same problems as
     the cluster.
 
-    The snapshot's labels record the container images that the members currently run. Raises ProofFailed if the snapshot
+    The snapshot's labels record the container images that the members currently run. Raises SnapshotVerificationFailed if the snapshot
     cannot be verified. In that case, the snapshot stays in the store but cannot be used for a rollback. Errors from
     `take_snapshot` propagate.
     """
@@ -167,7 +167,7 @@ def take_rollback_snapshot(
     outcome = take_snapshot(request, dependencies=dependencies)
     rollback_snapshot = RollbackSnapshot.of(outcome.snapshot)
     if outcome.failed_verifications or not outcome.snapshot.is_verified or rollback_snapshot is None:
-        raise ProofFailed(
+        raise SnapshotVerificationFailed(
             "the snapshot was taken but is not verified, so it cannot be used for a rollback",
             subject=str(outcome.snapshot.id),
             next_step=hint(

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from builders.kubeadm_files import API_SERVER, MANIFESTS, PKI, api_server, as_companions, kubeadm_node
+from builders.kubeadm_files import API_SERVER, MANIFESTS, PKI, api_server, as_control_plane_files, kubeadm_node
 from etcd_dr.domain.kubeadm.etcd_service import UNIT_FILE, SystemdEtcd
 from etcd_dr.domain.kubeadm.reprovision_check import check_settings
-from etcd_dr.domain.kubeadm.reprovision_files import select_rebuild_files
+from etcd_dr.domain.kubeadm.reprovision_files import select_reprovision_files
 from etcd_dr.domain.kubeadm.settings import KubeadmSettings
 
 SSL = "/etc/ssl/etcd/ssl"
@@ -41,7 +41,7 @@ def node_files() -> dict[str, bytes]:
 
 
 def problems(files: dict[str, bytes]) -> str:
-    selection = select_rebuild_files(as_companions({path: body for path, body in files.items() if body}))
+    selection = select_reprovision_files(as_control_plane_files({path: body for path, body in files.items() if body}))
     return " ".join(problem.summary for problem in check_settings(SETTINGS, selection, etcd_version="3.5.30"))
 
 
@@ -64,7 +64,7 @@ def test_accepts_kubesprays_layout() -> None:
         ({API_SERVER: api_server(SERVERS, "--etcd-servers-overrides=/events#https://a")}, "second etcd"),
     ],
 )
-def test_names_what_prevents_a_rebuild(changes: dict[str, bytes], reason: str) -> None:
+def test_names_what_prevents_reprovisioning(changes: dict[str, bytes], reason: str) -> None:
     assert reason in problems(node_files() | changes)
 
 

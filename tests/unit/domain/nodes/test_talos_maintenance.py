@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from etcd_dr.domain.talos.config_documents import redact_error
-from etcd_dr.domain.talos.machine_config import companion_host, parse_machine_config
+from etcd_dr.domain.talos.machine_config import control_plane_file_host, parse_machine_config
 from etcd_dr.domain.talos.maintenance import (
     MaintenanceMachine,
     find_misfits,
@@ -233,5 +233,5 @@ def test_errors_from_talos_lose_the_configured_values(message: str, redacted: st
 
 
 @pytest.mark.parametrize("address", ["[fd00::1]:50000", "[fd00::1]", "fd00::1"])
-def test_spellings_of_an_address_have_the_same_companion_name(address: str) -> None:
-    assert companion_host(address) == "fd00--1"
+def test_spellings_of_an_address_have_the_same_control_plane_file_name(address: str) -> None:
+    assert control_plane_file_host(address) == "fd00--1"

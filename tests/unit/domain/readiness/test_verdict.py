@@ -27,9 +27,9 @@ from etcd_dr.domain.readiness.ownership import RunningCluster
 from etcd_dr.domain.readiness.verdict import ReadinessSettings, ReadinessVerdict
 from etcd_dr.domain.snapshots.keys import AvailableKeys
 from etcd_dr.domain.snapshots.manifest import (
-    CompanionEntry,
-    CompanionsFacts,
-    MissingCompanion,
+    ControlPlaneFileEntry,
+    ControlPlaneFilesFacts,
+    MissingControlPlaneFile,
     StageFacts,
     TopologyMember,
 )
@@ -58,15 +58,15 @@ K3S_TOKEN = "/var/lib/rancher/k3s/server/token"
 K3S_SETTINGS = ReadinessSettings(server=DistributionServer(K3S))
 
 
-def companion_files(*, missing: str = "", stored: str = "") -> CompanionsFacts:
-    return CompanionsFacts(
+def control_plane_files(*, missing: str = "", stored: str = "") -> ControlPlaneFilesFacts:
+    return ControlPlaneFilesFacts(
         plain_digest=DIGEST,
         plain_size_bytes=1,
         stored_digest=DIGEST,
         stored_size_bytes=1,
         stages=(),
-        files=(CompanionEntry(name=stored, size_bytes=1),) if stored else (),
-        missing=(MissingCompanion(name=missing, reason="not found"),) if missing else (),
+        files=(ControlPlaneFileEntry(name=stored, size_bytes=1),) if stored else (),
+        missing=(MissingControlPlaneFile(name=missing, reason="not found"),) if missing else (),
     )
 
 
@@ -85,7 +85,9 @@ def basic_snapshot(
     """Return a snapshot with control-plane files that was never compared with the cluster, decrypted or drilled."""
     stages = (StageFacts(name="zstd"), StageFacts(name="age", parameters={"recipients": tuple(sorted(recipients))}))
     base = snapshot(f"2026-08-20 {at}", stages=stages if recipients else (), state=state)
-    return base.with_records(manifest=base.manifest.replace(**{"companions": companion_files()} | manifest_fields))
+    return base.with_records(
+        manifest=base.manifest.replace(**{"control_plane_files": control_plane_files()} | manifest_fields)
+    )
 
 
 def good_snapshot(at: str = "03:00", **options: object) -> Snapshot:
@@ -200,17 +202,19 @@ def test_most_severe_reason_comes_first() -> None:
             id="newest drill failed on an older snapshot",
         ),
         pytest.param(
-            make_facts(good_snapshot(companions=companion_files(missing=SA_KEY))),
+            make_facts(good_snapshot(control_plane_files=control_plane_files(missing=SA_KEY))),
             "companions.missing",
             id="one control-plane file missing",
         ),
         pytest.param(
-            make_facts(good_snapshot(companions=None), settings=ReadinessSettings(keeps_companions=True)),
+            make_facts(
+                good_snapshot(control_plane_files=None), settings=ReadinessSettings(keeps_control_plane_files=True)
+            ),
             "companions.missing",
             id="control-plane files configured but not stored",
         ),
         pytest.param(
-            make_facts(good_snapshot(companions=None), settings=K3S_SETTINGS),
+            make_facts(good_snapshot(control_plane_files=None), settings=K3S_SETTINGS),
             "restore.server_token",
             id="k3s server token not stored",
         ),
@@ -235,10 +239,14 @@ def test_cluster_is_recoverable_with_a_warning(facts: ReadinessFacts, reason: st
         pytest.param(make_facts(quorum=Quorum(QuorumVerdict.HELD, "3 of 3")), id="cluster has quorum"),
         pytest.param(make_facts(drilled(basic_snapshot(), days_ago=10)), id="drill is ten days old"),
         pytest.param(
-            make_facts(good_snapshot("02:00"), good_snapshot(companions=None)), id="control-plane files not configured"
+            make_facts(good_snapshot("02:00"), good_snapshot(control_plane_files=None)),
+            id="control-plane files not configured",
         ),
         pytest.param(
-            make_facts(good_snapshot(companions=companion_files(stored=f"local{K3S_TOKEN}")), settings=K3S_SETTINGS),
+            make_facts(
+                good_snapshot(control_plane_files=control_plane_files(stored=f"local{K3S_TOKEN}")),
+                settings=K3S_SETTINGS,
+            ),
             id="k3s server token stored as a control-plane file",
         ),
     ],
@@ -369,7 +377,7 @@ KEY_ROTATION = (good_snapshot("02:00", recipients=ALICE | BOB), good_snapshot(re
             id="pinned snapshot damaged",
         ),
         pytest.param(
-            make_facts(drilled(basic_snapshot("01:00", state="stored")), basic_snapshot(companions=None)),
+            make_facts(drilled(basic_snapshot("01:00", state="stored")), basic_snapshot(control_plane_files=None)),
             ["companions.not_kept", "snapshot.not_compared", "snapshot.only_one"],
             id="several notes",
         ),
@@ -388,7 +396,11 @@ def test_notes_do_not_affect_the_verdict(facts: ReadinessFacts, notes: list[str]
     [
         pytest.param(make_facts(store_failure=UNREACHABLE), "last read 2026-08-20 03:29:30 UTC", id="last read time"),
         pytest.param(make_facts(AUTO_PINNED, good_snapshot()), str(AUTO_PINNED.id), id="pinned snapshot"),
-        pytest.param(make_facts(good_snapshot(companions=companion_files(missing=SA_KEY))), SA_KEY, id="missing file"),
+        pytest.param(
+            make_facts(good_snapshot(control_plane_files=control_plane_files(missing=SA_KEY))),
+            SA_KEY,
+            id="missing file",
+        ),
     ],
 )
 def test_reason_includes_the_relevant_detail(facts: ReadinessFacts, detail: str) -> None:
@@ -402,7 +414,7 @@ def test_hint_suggests_pinning_the_last_snapshot_before_a_mass_deletion() -> Non
 
 
 def test_hint_includes_the_path_of_the_k3s_server_token() -> None:
-    facts = make_facts(good_snapshot(companions=None), settings=K3S_SETTINGS)
+    facts = make_facts(good_snapshot(control_plane_files=None), settings=K3S_SETTINGS)
 
     assert K3S_TOKEN in evaluate_readiness(facts).reasons[0].next_step
 
@@ -500,7 +512,7 @@ def test_settings_come_from_the_configuration() -> None:
     settings = readiness_settings(target, now=NOW, reading_interval=10 * MINUTE)
 
     assert settings.platform == "static-pod"
-    assert settings.keeps_companions
+    assert settings.keeps_control_plane_files
     assert objectives_of(target).rto == 15 * MINUTE
     assert objectives_of(target).rpo == 2 * HOUR
     assert settings.reading_max_age == 40 * MINUTE

@@ -98,7 +98,7 @@ def candidates_for(assessment: Assessment) -> Sequence[Candidate]:
 
 
 def candidate_for(assessment: Assessment, method: RecoveryMethod) -> Candidate:
-    return next(candidate for candidate in candidates_for(assessment) if candidate.way is method)
+    return next(candidate for candidate in candidates_for(assessment) if candidate.method is method)
 
 
 def plan_for(assessment: Assessment, method: RecoveryMethod | None = None) -> Plan:
@@ -107,7 +107,7 @@ def plan_for(assessment: Assessment, method: RecoveryMethod | None = None) -> Pl
     if method is None:
         chosen = next(candidate for candidate in candidates if candidate.is_recommended)
     else:
-        chosen = next(candidate for candidate in candidates if candidate.way is method and candidate.is_possible)
+        chosen = next(candidate for candidate in candidates if candidate.method is method and candidate.is_possible)
     return build_plan(RecoverySituation(assessment, ProbeResult(CATALOG)), chosen, origin=ORIGIN)
 
 

@@ -9,7 +9,7 @@ from pathlib import PurePosixPath
 import pytest
 import yaml
 
-from builders.kubeadm_files import as_companions
+from builders.kubeadm_files import as_control_plane_files
 from builders.upgrade import ETCD, NEW, OLD, SCHEDULER, manifests
 from etcd_dr.domain.kubeadm.former_manifests import choose_manifests
 from etcd_dr.domain.nodes.installation import Installation, UpgradeBackup
@@ -47,10 +47,10 @@ def edited(files: dict[str, bytes], old: bytes, new: bytes) -> dict[str, bytes]:
 
 
 SOURCES = {
-    "backup": {"saved": backups(ORIGINAL), "stored": as_companions(OTHER_NODE)},
-    "files": {"stored": [*as_companions(OTHER_NODE, "a"), *as_companions(ORIGINAL)]},
+    "backup": {"saved": backups(ORIGINAL), "stored": as_control_plane_files(OTHER_NODE)},
+    "files": {"stored": [*as_control_plane_files(OTHER_NODE, "a"), *as_control_plane_files(ORIGINAL)]},
     "mirror": {
-        "stored": as_companions(OTHER_NODE),
+        "stored": as_control_plane_files(OTHER_NODE),
         "pods": mirror_pods("cp1", OTHER_NODE) + mirror_pods("cp2", ORIGINAL),
     },
 }
@@ -82,13 +82,13 @@ def test_uses_the_newest_backup_of_the_old_version_after_several_attempts() -> N
     second_attempt = edited(ORIGINAL, b"cp2.conf", b"recent.conf")
     saved = backups(UPGRADED, hours=3) + backups(second_attempt, hours=2) + backups(ORIGINAL)
 
-    assert choose(UPGRADED, saved=saved, stored=as_companions(ORIGINAL)) == second_attempt
+    assert choose(UPGRADED, saved=saved, stored=as_control_plane_files(ORIGINAL)) == second_attempt
 
 
 def test_ignores_a_backup_from_before_the_snapshot() -> None:
     saved = backups(edited(ORIGINAL, b"cp2.conf", b"obsolete.conf"), hours=-1)
 
-    assert choose(UPGRADED, saved=saved, stored=as_companions(ORIGINAL)) == ORIGINAL
+    assert choose(UPGRADED, saved=saved, stored=as_control_plane_files(ORIGINAL)) == ORIGINAL
 
 
 def test_replaces_a_manifest_in_which_a_user_has_changed_only_the_image() -> None:
@@ -102,7 +102,7 @@ def test_does_not_bring_back_force_new_cluster() -> None:
 
 
 def test_node_that_joined_later_gets_the_settings_of_another_node_with_its_own_identity() -> None:
-    assert choose(UPGRADED, stored=as_companions(OTHER_NODE)) == ORIGINAL | {SCHEDULER: OTHER_NODE[SCHEDULER]}
+    assert choose(UPGRADED, stored=as_control_plane_files(OTHER_NODE)) == ORIGINAL | {SCHEDULER: OTHER_NODE[SCHEDULER]}
 
 
 @pytest.mark.parametrize("body", [b"", b"[oops", UPGRADED[ETCD]])

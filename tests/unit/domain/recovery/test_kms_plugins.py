@@ -7,9 +7,9 @@ import json
 import pytest
 import yaml
 
-from builders.kubeadm_files import API_SERVER, MANIFESTS, PKI, as_companions, kubeadm_node
+from builders.kubeadm_files import API_SERVER, MANIFESTS, PKI, as_control_plane_files, kubeadm_node
 from etcd_dr.domain.kubeadm.kms_plugins import locate_plugin
-from etcd_dr.domain.kubeadm.reprovision_files import select_rebuild_files
+from etcd_dr.domain.kubeadm.reprovision_files import select_reprovision_files
 from etcd_dr.domain.nodes.kms import KmsProvider
 
 MOUNT = {"name": "kms", "mountPath": "/kms"}
@@ -28,7 +28,9 @@ def locate(files: dict[str, bytes], volume: dict, **sidecars: list[dict]):
     for section, containers in sidecars.items():
         server["spec"].setdefault(section, []).extend(containers)
     files = kubeadm_node() | files | {API_SERVER: json.dumps(server).encode()}
-    return locate_plugin(KmsProvider("vault", "v2", "/kms/a.sock"), select_rebuild_files(as_companions(files)))
+    return locate_plugin(
+        KmsProvider("vault", "v2", "/kms/a.sock"), select_reprovision_files(as_control_plane_files(files))
+    )
 
 
 def names(plugin) -> list[str]:

@@ -23,7 +23,7 @@ from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import (
     LogRestorePoint,
-    MissingCompanions,
+    MissingControlPlaneFiles,
 )
 from etcd_dr.domain.recovery.new_cluster import (
     NewClusterSpec,
@@ -176,7 +176,7 @@ def test_point_in_time_restore_updates_the_password_only_with_authentication(is_
     plan = new_cluster_plan(WIPED_CLUSTER, restore_point=point, is_auth_enabled=is_auth_enabled)
 
     [fetch] = steps_of(plan, steps.FetchSnapshot)
-    assert fetch.moment == point
+    assert fetch.restore_point == point
     assert fetch.fits_login is is_auth_enabled
     assert ("password" in fetch.title) is is_auth_enabled
 
@@ -200,11 +200,11 @@ def test_stops_all_members_together_if_only_the_leader_responds() -> None:
 
 
 def test_restores_missing_files_after_placing_the_data_and_before_starting_etcd() -> None:
-    missing = MissingCompanions({"node2": ("/pki/ca.crt",)}, can_be_opened=True)
+    missing = MissingControlPlaneFiles({"node2": ("/pki/ca.crt",)}, can_be_opened=True)
 
-    plan = new_cluster_plan(WIPED_CLUSTER, missing_companions=missing)
+    plan = new_cluster_plan(WIPED_CLUSTER, missing_files=missing)
 
-    [restore] = steps_of(plan, steps.RestoreCompanions)
+    [restore] = steps_of(plan, steps.RestoreControlPlaneFiles)
     assert (restore.node, restore.paths) == ("node2", ("/pki/ca.crt",))
     assert steps_of(plan, steps.PlaceData)[-1].phase < restore.phase < steps_of(plan, steps.StartEtcd)[0].phase
 

@@ -57,7 +57,7 @@ def test_blank_machines_select_the_recommended_method_unless_a_restore_is_reques
 
     chosen = method_for_new_machines(result.assessment, result.candidates, options)
 
-    assert (chosen and chosen.way) is method
+    assert (chosen and chosen.method) is method
 
 
 def test_recognizes_a_blank_machine_at_an_old_address() -> None:

@@ -25,9 +25,9 @@ from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, RevisionRegression
 from etcd_dr.domain.recovery.candidate import (
     DEFAULT_OPTIONS,
-    NO_MISSING_COMPANIONS,
+    NO_MISSING_FILES,
     Candidate,
-    MissingCompanions,
+    MissingControlPlaneFiles,
     PlanOptions,
     RecoveryMethod,
 )
@@ -49,7 +49,7 @@ def candidates_for(assessment: Assessment, options: PlanOptions = DEFAULT_OPTION
     return list(replacement_candidates(assessment, RATES, options))
 
 
-def replacement_plan(assessment: Assessment, files: MissingCompanions = NO_MISSING_COMPANIONS) -> StepList:
+def replacement_plan(assessment: Assessment, files: MissingControlPlaneFiles = NO_MISSING_FILES) -> StepList:
     plan = StepList(assessment)
     plan_replacement(plan, candidates_for(assessment)[0], files, endpoint="")
     return plan
@@ -249,18 +249,18 @@ def test_a_larger_database_needs_more_disk_space_and_time(database_bytes: int, s
 
 
 def test_restores_missing_files_before_starting_etcd() -> None:
-    files = MissingCompanions({"node3": ("/pki/ca.crt",)}, can_be_opened=True)
+    files = MissingControlPlaneFiles({"node3": ("/pki/ca.crt",)}, can_be_opened=True)
 
     plan = replacement_plan(cluster_with_quorum(WIPED_CP3), files)
 
-    [restore] = steps_of(plan, steps.RestoreCompanions)
+    [restore] = steps_of(plan, steps.RestoreControlPlaneFiles)
     assert (restore.node, restore.paths) == ("node3", ("/pki/ca.crt",))
     assert restore.phase < steps_of(plan, steps.StartEtcd)[0].phase
 
 
 @pytest.mark.parametrize(("path", "instructions"), [(KUBELET_KUBECONFIG, [RENEW_KUBELET_HINT]), ("/pki/ca.crt", [])])
 def test_only_replacing_the_kubelet_kubeconfig_requires_a_manual_step(path: str, instructions: list[str]) -> None:
-    files = MissingCompanions(replaced={"node3": {path: "digest"}}, snapshot_id="nightly")
+    files = MissingControlPlaneFiles(replaced={"node3": {path: "digest"}}, snapshot_id="nightly")
 
     plan = replacement_plan(cluster_with_quorum(WIPED_CP3), files)
 

@@ -26,7 +26,7 @@ _STEP_TEXTS = {"title": "do it", "why": "needed", "check": "a check"}
 PLAN = make_empty_plan("r1").model_copy(
     update={
         "chosen": Candidate(
-            way=RecoveryMethod.RESTORE, target="s1", summary="restore", loss=Loss(revisions=40, text="at most 40")
+            method=RecoveryMethod.RESTORE, target="s1", summary="restore", loss=Loss(revisions=40, text="at most 40")
         ),
         "highest_revision_seen": 140,
         "steps": (

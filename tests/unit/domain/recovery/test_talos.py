@@ -279,7 +279,7 @@ def test_conflicting_member_lists_block_recovery() -> None:
     assert not any(
         candidate.is_possible
         for candidate in candidates
-        if candidate.way
+        if candidate.method
         in (RecoveryMethod.START, RecoveryMethod.REPLACE, RecoveryMethod.REBUILD, RecoveryMethod.RESTORE)
     )
 
@@ -306,7 +306,7 @@ def test_reports_missing_etcdutl_before_asking_to_declare_a_node_lost() -> None:
     [restore] = [
         candidate
         for candidate in propose_candidates(RecoverySituation(assessment, ProbeResult(CATALOG), tools=()))
-        if candidate.way is RecoveryMethod.RESTORE
+        if candidate.method is RecoveryMethod.RESTORE
     ]
 
     assert restore.obstacle.startswith("cannot find etcdutl for etcd 3.5")

@@ -75,7 +75,7 @@ def test_offers_to_replace_a_learner_but_not_the_healthy_voters() -> None:
 
     candidates = candidates_for(assessment)
 
-    assert [candidate.target for candidate in candidates if candidate.way is RecoveryMethod.REPLACE] == ["cp3"]
+    assert [candidate.target for candidate in candidates if candidate.method is RecoveryMethod.REPLACE] == ["cp3"]
 
 
 def test_init_machine_blocks_a_replacement() -> None:

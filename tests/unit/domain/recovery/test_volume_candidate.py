@@ -17,7 +17,7 @@ def cluster() -> PodCluster:
 
 
 def other_candidate(method: RecoveryMethod) -> Candidate:
-    return Candidate(way=method, summary="another method", loss=NO_LOSS)
+    return Candidate(method=method, summary="another method", loss=NO_LOSS)
 
 
 def test_healthy_cluster_reports_unlisted_volumes_only_on_request(cluster: PodCluster) -> None:

@@ -1,4 +1,4 @@
-"""Retention keeps the control-plane files that a rebuild would use, and readiness evaluates those files."""
+"""Retention keeps the control-plane files that reprovisioning would use, and readiness evaluates those files."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ import pytest
 
 from builders.kubeadm_files import API_SERVER, PKI
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
-from etcd_dr.domain.nodes.expectations import ControlPlaneFacts, Expectations, RebuildProblem
-from etcd_dr.domain.readiness.rebuild import evaluate_rebuild
+from etcd_dr.domain.nodes.expectations import ControlPlaneFacts, Expectations, ReprovisionProblem
+from etcd_dr.domain.readiness.reprovision import evaluate_reprovision
 from etcd_dr.domain.retention.policy import RetentionPolicy, decide_retention
 from etcd_dr.domain.snapshots.file_coverage import IDENTITY_FILES
 from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.manifest import SourceFacts, TopologyMember
-from fakes.catalog import catalog_of, companions_facts, snapshot, utc_time, with_manifest
+from fakes.catalog import catalog_of, control_plane_files_facts, snapshot, utc_time, with_manifest
 
 KEYS = tuple(f"local{PKI}/{name}" for name in IDENTITY_FILES)
 KUBEADM = (*KEYS, f"local{API_SERVER}")
 CONFIGS = ("a/system/state/config.yaml", "b/system/state/config.yaml")
 FACTS = ControlPlaneFacts(cluster_cas=("ca",), kubernetes_version="1.34", talos_version="1.12")
-WRONG_KEY = RebuildProblem(code="rebuild.secrets_unreadable", summary="wrong key")
-NO_KEYS = RebuildProblem(code="rebuild.identity_missing", summary="no keys")
+WRONG_KEY = ReprovisionProblem(code="rebuild.secrets_unreadable", summary="wrong key")
+NO_KEYS = ReprovisionProblem(code="rebuild.identity_missing", summary="no keys")
 
 
 def backup(day, files=(), *, talos_ca=None, problems=(), members="ab", **facts):
@@ -31,8 +31,8 @@ def backup(day, files=(), *, talos_ca=None, problems=(), members="ab", **facts):
         snapshot(f"2026-08-{day:02}"),
         source=SourceFacts(kind="talos" if talos_ca else "etcd", talos_ca=talos_ca),
         topology=tuple(TopologyMember(id=m, name=m, peer_urls=(f"https://{m}:2380",), client_urls=()) for m in members),
-        companions=companions_facts(*files) if files else None,
-        expects=Expectations(events=0, content=content, rebuild=problems, control_plane=FACTS.replace(**facts)),
+        control_plane_files=control_plane_files_facts(*files) if files else None,
+        expects=Expectations(events=0, content=content, reprovision=problems, control_plane=FACTS.replace(**facts)),
     )
 
 
@@ -46,7 +46,12 @@ def prune(*snapshots, keep_last=1, is_full=False):
 
 
 def stored_names(snapshots):
-    return {file.name for one in snapshots if one.manifest.companions for file in one.manifest.companions.files}
+    return {
+        file.name
+        for one in snapshots
+        if one.manifest.control_plane_files
+        for file in one.manifest.control_plane_files.files
+    }
 
 
 @pytest.mark.parametrize("is_full", [False, True])
@@ -94,6 +99,6 @@ def test_files_are_pruned_only_if_newer_files_can_replace_them(snapshots, days):
     ],
 )
 def test_readiness_uses_older_files_unless_the_cluster_has_changed(older, newest, answer, code):
-    status = evaluate_rebuild(newest, [older, newest], remote_stores=frozenset({"offsite"}))
+    status = evaluate_reprovision(newest, [older, newest], remote_stores=frozenset({"offsite"}))
 
     assert (status.answer, status.reasons[0].code) == (answer, f"rebuild.{code}")

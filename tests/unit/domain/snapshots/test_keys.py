@@ -9,7 +9,7 @@ import pytest
 from etcd_dr.domain.snapshots.keys import AvailableKeys, derive_recipients, needed_keys
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
-from fakes.catalog import companions_facts, snapshot, with_manifest
+from fakes.catalog import control_plane_files_facts, snapshot, with_manifest
 
 
 def encrypted(*recipients: str) -> tuple[StageFacts, ...]:
@@ -102,9 +102,9 @@ def test_old_keys_are_needed_after_encryption_is_disabled() -> None:
     assert needed.recipients == ("old",)
 
 
-def test_companions_need_their_key_and_a_snapshot_without_data_needs_none() -> None:
+def test_control_plane_files_need_their_key_and_a_snapshot_without_data_needs_none() -> None:
     lost, newest = snapshots_encrypted_to(["older"], ["new"])
-    newest = with_manifest(newest, companions=companions_facts(stages=encrypted("old")))
+    newest = with_manifest(newest, control_plane_files=control_plane_files_facts(stages=encrypted("old")))
 
     [needed] = needed_keys((replace(lost, data=DataPresence.MISSING), newest), identities("new"))
 

@@ -8,13 +8,13 @@ import pytest
 
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.snapshots.manifest import (
-    MissingCompanion,
+    MissingControlPlaneFile,
     StageFacts,
     TopologyMember,
 )
 from etcd_dr.domain.snapshots.regressions import find_regressions
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from fakes.catalog import companions_facts, snapshot, with_manifest
+from fakes.catalog import control_plane_files_facts, snapshot, with_manifest
 from fakes.clock import START_TIME
 
 CA_KEY = "cp1/etc/kubernetes/pki/ca.key"
@@ -26,7 +26,7 @@ FIRST, SECOND, THIRD, FOURTH = (snapshot(time) for time in TIMES)
 
 
 def with_files(original: Snapshot, *names: str) -> Snapshot:
-    return with_manifest(original, companions=companions_facts(*names))
+    return with_manifest(original, control_plane_files=control_plane_files_facts(*names))
 
 
 def with_voters(original: Snapshot, count: int) -> Snapshot:
@@ -42,7 +42,7 @@ def regression_codes(*snapshots: Snapshot) -> list[str]:
     return [finding.code for finding in find_regressions(snapshots)]
 
 
-def test_reports_a_companion_file_that_is_no_longer_saved() -> None:
+def test_reports_a_control_plane_file_that_is_no_longer_saved() -> None:
     snapshots = [with_files(FIRST, CA_KEY, SA_KEY), with_files(SECOND, CA_KEY, SA_KEY), with_files(THIRD, CA_KEY)]
 
     [finding] = find_regressions(snapshots)
@@ -63,14 +63,18 @@ def test_reports_a_companion_file_that_is_no_longer_saved() -> None:
         pytest.param([CA_KEY], [CA_KEY, SA_KEY], id="additional file"),
     ],
 )
-def test_ignores_routine_changes_to_companion_files(before: list[str], after: list[str]) -> None:
+def test_ignores_routine_changes_to_control_plane_files(before: list[str], after: list[str]) -> None:
     assert regression_codes(with_files(FIRST, *before), with_files(SECOND, *after)) == []
 
 
 def test_ignores_an_unreadable_file_because_it_has_its_own_finding() -> None:
-    incomplete = companions_facts(CA_KEY).replace(missing=(MissingCompanion(name=SA_KEY, reason="no such file"),))
+    incomplete = control_plane_files_facts(CA_KEY).replace(
+        missing=(MissingControlPlaneFile(name=SA_KEY, reason="no such file"),)
+    )
 
-    assert regression_codes(with_files(FIRST, CA_KEY, SA_KEY), with_manifest(SECOND, companions=incomplete)) == []
+    assert (
+        regression_codes(with_files(FIRST, CA_KEY, SA_KEY), with_manifest(SECOND, control_plane_files=incomplete)) == []
+    )
 
 
 @pytest.mark.parametrize(

@@ -32,7 +32,7 @@ from etcd_dr.domain.snapshots.verification import DrillRecord, VerificationLevel
 from fakes.catalog import (
     State,
     catalog_of,
-    companions_facts,
+    control_plane_files_facts,
     daily_snapshots,
     hourly_snapshots,
     snapshot,
@@ -406,8 +406,10 @@ def test_reports_unreadable_entries_without_a_decision() -> None:
     assert len(plan.decisions) == 3
 
 
-def test_freed_bytes_count_data_and_companions() -> None:
-    old = with_manifest(snapshot("2026-08-19", stored=b"x" * 100), companions=companions_facts(size_bytes=40))
+def test_freed_bytes_count_data_and_control_plane_files() -> None:
+    old = with_manifest(
+        snapshot("2026-08-19", stored=b"x" * 100), control_plane_files=control_plane_files_facts(size_bytes=40)
+    )
 
     assert decide(KEEP_ONE, old, snapshot(NOW, stored=b"x" * 7)).freed_bytes == 140
 

@@ -22,7 +22,7 @@ NEWEST = snapshot("2026-08-20T00:00:00Z")
 DELETED_AT = utc_time("2026-08-20T12:00:00Z")
 EARLIER = DELETED_AT - timedelta(hours=6)
 NEWEST_IS_HIDDEN = replace(catalog_of(OLD), hidden=(HiddenSnapshot(str(NEWEST.id), NEWEST.taken_at, DELETED_AT),))
-SNAPSHOT_KEYS = [LAYOUT.manifest(NEWEST.id), LAYOUT.data(NEWEST.id), LAYOUT.companions(NEWEST.id)]
+SNAPSHOT_KEYS = [LAYOUT.manifest(NEWEST.id), LAYOUT.data(NEWEST.id), LAYOUT.control_plane_files(NEWEST.id)]
 
 
 def hidden(key: str, at: datetime | None = DELETED_AT) -> HiddenObject:

@@ -37,7 +37,7 @@ from etcd_dr.domain.health.upgrade_facts import UpgradeFacts
 from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.platforms import PLATFORM_PACKAGES
 from etcd_dr.domain.readiness.redundancy import evaluate_redundancy
-from etcd_dr.domain.readiness.verdict import Readiness, estimate_recovery_time, rebuild_status, select_reasons
+from etcd_dr.domain.readiness.verdict import Readiness, estimate_recovery_time, reprovision_status, select_reasons
 from etcd_dr.errors import AccessDenied
 
 _PLATFORMS = tuple(map(load_findings, PLATFORM_PACKAGES))
@@ -149,7 +149,7 @@ def evaluate_readiness(facts: ReadinessFacts) -> Readiness:
         rto=rto,
         estimate=estimate,
         reasons=reasons,
-        rebuild=rebuild_status(source, facts.catalog, reasons, remote_stores=settings.remote_stores),
+        reprovision=reprovision_status(source, facts.catalog, reasons, remote_stores=settings.remote_stores),
         redundancy=evaluate_redundancy(facts.catalog, source),
     )
 

@@ -569,11 +569,13 @@ def server_token(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]
     server = facts.settings.server
     if server is None or not server.token_file:
         return
-    companions = source.manifest.companions
+    control_plane_files = source.manifest.control_plane_files
     file = server.token_file
     steps = "See `etcd-dr docs restore-an-external-backup` for the restore procedure."
     summary = f"restoring requires the {server.distribution.name} restore command and the server token"
-    is_stored = companions is not None and any(entry.name.endswith(file) for entry in companions.files)
+    is_stored = control_plane_files is not None and any(
+        entry.name.endswith(file) for entry in control_plane_files.files
+    )
     if facts.settings.is_external or is_stored:
         yield RuleMatch(summary, steps, severity=Severity.INFO)
     else:
@@ -598,39 +600,41 @@ def server_token(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]
         "Configure `control_plane_files`, or keep another copy of the files.",
     ),
 )
-def companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]:
-    companions = source.manifest.companions
+def stored_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]:
+    control_plane_files = source.manifest.control_plane_files
     server = facts.settings.server
-    if source.companions_failure is not None and source.read_failure is None:
+    if source.control_plane_files_failure is not None and source.read_failure is None:
         yield RuleMatch(
-            f"cannot read the control-plane files of the snapshot: {source.companions_failure.message}",
+            f"cannot read the control-plane files of the snapshot: {source.control_plane_files_failure.message}",
             hint(
-                source.companions_failure.next_step,
+                source.control_plane_files_failure.next_step,
                 "To store the files again, take a new snapshot:",
                 ShellCommand("etcd-dr snapshot save"),
             ),
             code="companions.missing",
         )
-    elif companions is not None and companions.missing:
-        names = ", ".join(entry.name for entry in companions.missing[:3])
-        more = f" and {len(companions.missing) - 3} more" if len(companions.missing) > 3 else ""
+    elif control_plane_files is not None and control_plane_files.missing:
+        names = ", ".join(entry.name for entry in control_plane_files.missing[:3])
+        more = f" and {len(control_plane_files.missing) - 3} more" if len(control_plane_files.missing) > 3 else ""
         summary = f"control-plane files that a recovery requires are missing from the snapshot: {names}{more}"
         yield RuleMatch(
             summary,
             hint(
-                escape_unprintable(f"Fix the cause ({companions.missing[0].reason}), then take a new snapshot:"),
+                escape_unprintable(
+                    f"Fix the cause ({control_plane_files.missing[0].reason}), then take a new snapshot:"
+                ),
                 ShellCommand("etcd-dr snapshot save"),
             ),
             code="companions.missing",
         )
-    elif companions is None and facts.settings.keeps_companions:
+    elif control_plane_files is None and facts.settings.keeps_control_plane_files:
         summary = "the snapshot includes none of the configured control-plane files"
         yield RuleMatch(
             summary,
             hint("Take a new snapshot that includes them:", ShellCommand("etcd-dr snapshot save")),
             code="companions.missing",
         )
-    elif companions is None and server is None and _lacks_node_files(facts, source):
+    elif control_plane_files is None and server is None and _lacks_node_files(facts, source):
         yield RuleMatch(
             "the nodes' certificates and manifests are not stored with the snapshots, so a recovery on new machines "
             "needs another copy of them",
@@ -642,7 +646,7 @@ def companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMat
 
 
 def _lacks_node_files(facts: ReadinessFacts, source: Snapshot) -> bool:
-    """Return whether `control_plane_files` would help. On Talos, the rebuild check covers the machine configurations."""
+    """Return whether `control_plane_files` would help. On Talos, the reprovisioning check covers the machine configurations."""
     is_standalone = source.expects is not None and source.expects.is_kubernetes is False
     is_workload = load_advice(facts.settings.platform).runs_inside_kubernetes
     return not is_standalone and not is_workload and source.summary.source_kind != "talos"
@@ -845,7 +849,7 @@ ORDERED_RULES: tuple[Rule, ...] = (
     untested_key,
     unavailable_keys,
     server_token,
-    companion_files,
+    stored_files,
     regressions,
     cloned,
     damaged_pins,

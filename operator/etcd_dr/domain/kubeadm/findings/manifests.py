@@ -74,8 +74,8 @@ def _restore_manifest_hint(node: NodeReport, moved_manifest: str) -> str:
         )
     return hint(
         f"If the data exists, restore {path} from a snapshot's control-plane files. This command saves the manifest as "
-        f"./companions/{node.name}{path}:",
-        ShellCommand("etcd-dr snapshot download latest-verified --control-plane-files ./companions"),
+        f"./files/{node.name}{path}:",
+        ShellCommand("etcd-dr snapshot download latest-verified --control-plane-files ./files"),
     )
 
 

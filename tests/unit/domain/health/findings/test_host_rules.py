@@ -381,7 +381,7 @@ def test_missing_manifest_hint_recovers_the_original_manifest(verdict: QuorumVer
     """
     next_step = finding_for(without_manifest(verdict), "pod.etcd_missing").next_step
 
-    assert "--control-plane-files ./companions" in next_step
+    assert "--control-plane-files ./files" in next_step
     assert "init phase etcd" not in next_step + finding_codes()["pod.etcd_missing"].remedy
 
 

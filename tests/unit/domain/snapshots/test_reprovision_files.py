@@ -1,11 +1,19 @@
-"""Selection of the control-plane files that rebuild a kubeadm control plane."""
+"""Selection of the control-plane files needed to reprovision a kubeadm control plane."""
 
 from __future__ import annotations
 
 import pytest
 
-from builders.kubeadm_files import API_SERVER, MANIFESTS, PKI, api_server, as_companions, kubeadm_node, static_pod
-from etcd_dr.domain.kubeadm.reprovision_files import KUBEADM_MANIFESTS, select_rebuild_files
+from builders.kubeadm_files import (
+    API_SERVER,
+    MANIFESTS,
+    PKI,
+    api_server,
+    as_control_plane_files,
+    kubeadm_node,
+    static_pod,
+)
+from etcd_dr.domain.kubeadm.reprovision_files import KUBEADM_MANIFESTS, select_reprovision_files
 from etcd_dr.domain.snapshots.file_coverage import IDENTITY_FILES
 
 ENCRYPTION = "/etc/kubernetes/enc/enc.yaml"
@@ -14,7 +22,7 @@ EXTRA = {"/etc/kubernetes/enc": "DirectoryOrCreate"}
 
 @pytest.mark.parametrize("pki", [PKI, "/srv/certs"])
 def test_a_default_node_needs_only_the_identity_in_the_directory_that_the_manifests_name(pki: str) -> None:
-    selection = select_rebuild_files(as_companions(kubeadm_node(pki=pki)))
+    selection = select_reprovision_files(as_control_plane_files(kubeadm_node(pki=pki)))
 
     assert list(selection.identity) == [f"{pki}/{name}" for name in IDENTITY_FILES]
     assert tuple(selection.kubeadm_manifests) == KUBEADM_MANIFESTS
@@ -23,8 +31,8 @@ def test_a_default_node_needs_only_the_identity_in_the_directory_that_the_manife
     assert selection.missing_identity == selection.missing_referenced == ()
 
 
-def test_without_companion_files_the_whole_identity_is_missing() -> None:
-    assert select_rebuild_files([]).missing_identity == tuple(f"{PKI}/{name}" for name in IDENTITY_FILES)
+def test_without_control_plane_files_the_whole_identity_is_missing() -> None:
+    assert select_reprovision_files([]).missing_identity == tuple(f"{PKI}/{name}" for name in IDENTITY_FILES)
 
 
 @pytest.mark.parametrize(
@@ -44,8 +52,8 @@ def test_without_companion_files_the_whole_identity_is_missing() -> None:
 def test_the_files_that_the_api_server_needs(flags: list[str], mounts: dict[str, str], needed: list[str]) -> None:
     node = kubeadm_node() | {API_SERVER: api_server(*flags, mounts=mounts)}
 
-    without_files = select_rebuild_files(as_companions(node))
-    with_files = select_rebuild_files(as_companions(node | dict.fromkeys(needed, b"content")))
+    without_files = select_reprovision_files(as_control_plane_files(node))
+    with_files = select_reprovision_files(as_control_plane_files(node | dict.fromkeys(needed, b"content")))
 
     assert list(without_files.missing_referenced) == list(with_files.referenced) == needed
     assert with_files.missing_referenced == ()
@@ -60,7 +68,7 @@ def test_follows_references_from_one_configuration_file_to_the_next() -> None:
         "/srv/adm/notes.txt": b"nothing refers to this file",
     }
 
-    selection = select_rebuild_files(as_companions(node))
+    selection = select_reprovision_files(as_control_plane_files(node))
 
     assert list(selection.referenced) == ["/srv/adm/all.yaml", "/srv/adm/image.yaml", "/srv/adm/webhook.conf"]
     assert selection.missing_referenced == ("/srv/adm/tls/client.key",)
@@ -83,7 +91,7 @@ def test_other_static_pods_need_the_configuration_that_they_mount() -> None:
         "/etc/haproxy/haproxy.cfg": b"global",
     }
 
-    selection = select_rebuild_files(as_companions(node))
+    selection = select_reprovision_files(as_control_plane_files(node))
 
     assert list(selection.other_manifests) == [f"{MANIFESTS}/balancer.yaml"]
     assert list(selection.referenced) == ["/etc/haproxy/haproxy.cfg"]
@@ -102,14 +110,16 @@ def test_other_static_pods_need_the_configuration_that_they_mount() -> None:
     ids=["copy", "hidden", "text", "invalid", "binary"],
 )
 def test_other_files_in_the_manifests_directory_are_not_static_pods(name: str, body: bytes) -> None:
-    assert not select_rebuild_files(as_companions(kubeadm_node() | {f"{MANIFESTS}/{name}": body})).other_manifests
+    assert not select_reprovision_files(
+        as_control_plane_files(kubeadm_node() | {f"{MANIFESTS}/{name}": body})
+    ).other_manifests
 
 
 def test_with_external_etcd_the_client_certificate_is_needed_and_the_etcd_ca_key_is_not() -> None:
     node = kubeadm_node() | {API_SERVER: api_server("--etcd-servers=https://10.0.1.1:2379")}
     del node[f"{MANIFESTS}/etcd.yaml"], node[f"{PKI}/etcd/ca.key"]
 
-    selection = select_rebuild_files(as_companions(node))
+    selection = select_reprovision_files(as_control_plane_files(node))
 
     assert selection.missing_identity == ()
     assert list(selection.referenced) == [
@@ -123,12 +133,12 @@ def test_a_reinstalled_node_is_outvoted_and_supplies_no_missing_file() -> None:
     incomplete = kubeadm_node()
     del incomplete[f"{PKI}/sa.key"]
     files = [
-        *as_companions(kubeadm_node(cluster="reinstalled"), "cp1"),
-        *as_companions(incomplete, "cp2"),
-        *as_companions(incomplete, "cp3"),
+        *as_control_plane_files(kubeadm_node(cluster="reinstalled"), "cp1"),
+        *as_control_plane_files(incomplete, "cp2"),
+        *as_control_plane_files(incomplete, "cp3"),
     ]
 
-    selection = select_rebuild_files(files)
+    selection = select_reprovision_files(files)
 
     assert {file.name.partition("/")[0] for file in selection.identity.values()} == {"cp2"}
     assert selection.missing_identity == (f"{PKI}/sa.key",)
@@ -137,7 +147,9 @@ def test_a_reinstalled_node_is_outvoted_and_supplies_no_missing_file() -> None:
 def test_a_local_file_completes_the_files_of_a_node() -> None:
     node = kubeadm_node() | {API_SERVER: api_server(f"--encryption-provider-config={ENCRYPTION}", mounts=EXTRA)}
 
-    selection = select_rebuild_files([*as_companions(node, "cp1"), *as_companions({ENCRYPTION: b"keys"})])
+    selection = select_reprovision_files(
+        [*as_control_plane_files(node, "cp1"), *as_control_plane_files({ENCRYPTION: b"keys"})]
+    )
 
     assert selection.encryption_config == ENCRYPTION
     assert selection.referenced[ENCRYPTION].name == f"local{ENCRYPTION}"
@@ -146,7 +158,7 @@ def test_a_local_file_completes_the_files_of_a_node() -> None:
 def test_without_manifests_the_encryption_configuration_is_recognized_by_its_content() -> None:
     node = {path: body for path, body in kubeadm_node().items() if not path.startswith(MANIFESTS)}
 
-    selection = select_rebuild_files(as_companions(node | {"/srv/keys": b"kind: EncryptionConfiguration"}))
+    selection = select_reprovision_files(as_control_plane_files(node | {"/srv/keys": b"kind: EncryptionConfiguration"}))
 
     assert selection.missing_identity == ()
     assert list(selection.referenced) == [selection.encryption_config] == ["/srv/keys"]

@@ -5,26 +5,26 @@ from __future__ import annotations
 from typing import Self
 
 from etcd_dr.documents.base import JsonDocument
-from etcd_dr.domain.readiness.rebuild import RebuildAnswer, RebuildStatus
+from etcd_dr.domain.readiness.reprovision import ReprovisionAnswer, ReprovisionStatus
 
 
-class RebuildReasonDocument(JsonDocument):
+class ReprovisionReasonDocument(JsonDocument):
     code: str
-    answer: RebuildAnswer
+    answer: ReprovisionAnswer
     summary: str
     next_step: str
 
 
-class RebuildStatusDocument(JsonDocument):
-    answer: RebuildAnswer
-    reasons: list[RebuildReasonDocument]
+class ReprovisionStatusDocument(JsonDocument):
+    answer: ReprovisionAnswer
+    reasons: list[ReprovisionReasonDocument]
 
     @classmethod
-    def of(cls, status: RebuildStatus) -> Self:
+    def of(cls, status: ReprovisionStatus) -> Self:
         reasons = [
-            RebuildReasonDocument(
+            ReprovisionReasonDocument(
                 code=reason.code,
-                answer=RebuildAnswer.of(reason.severity),
+                answer=ReprovisionAnswer.of(reason.severity),
                 summary=reason.summary,
                 next_step=reason.next_step,
             )

@@ -17,8 +17,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 from etcd_dr.concurrency import run_all
-from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, CompanionLimits, companion_name, permission_bits
-from etcd_dr.domain.snapshots.manifest import MissingCompanion
+from etcd_dr.domain.snapshots.control_plane_files import (
+    LOCAL,
+    ControlPlaneFile,
+    ControlPlaneFileLimits,
+    control_plane_file_name,
+    permission_bits,
+)
+from etcd_dr.domain.snapshots.manifest import MissingControlPlaneFile
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import ConfigError, NodeError, NodeUnreachable
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
@@ -57,8 +63,8 @@ _FILE_TIMEOUT_SECONDS = 30.0
 _PARALLEL_NODES = 8
 
 
-class LocalCompanionSource:
-    """A `CompanionSource` that reads local files.
+class LocalControlPlaneFileSource:
+    """A `ControlPlaneFileSource` that reads local files.
 
     `patterns` are absolute paths that may contain glob wildcards. Symlinks to files, such as the kubelet's
     certificates, are always followed. To avoid cycles, a symlink to a directory is followed only if the symlink itself
@@ -68,8 +74,8 @@ class LocalCompanionSource:
     def __init__(self, patterns: Sequence[str]) -> None:
         self._patterns = tuple(patterns)
 
-    def gather(self, *, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
-        files: dict[str, CompanionFile] = {}
+    def gather(self, *, limits: ControlPlaneFileLimits, cancellation: Cancellation) -> GatheredFiles:
+        files: dict[str, ControlPlaneFile] = {}
         missing: dict[str, str] = {}
         remaining_bytes = limits.total_bytes
         for path in self._expand_patterns(missing):
@@ -77,7 +83,7 @@ class LocalCompanionSource:
             if path in files or path in missing:
                 continue
             try:
-                name = companion_name(LOCAL, path)
+                name = control_plane_file_name(LOCAL, path)
                 mode, body = read_mode_and_content(path, limit_bytes=remaining_bytes)
             except (OSError, ValueError) as error:
                 missing[path] = _describe_error(error)
@@ -85,11 +91,11 @@ class LocalCompanionSource:
             if len(files) == limits.files:
                 missing[path] = f"too many control-plane files (limit: {limits.files})"
                 break
-            files[path] = CompanionFile(name, mode, body)
+            files[path] = ControlPlaneFile(name, mode, body)
             remaining_bytes -= len(body)
         return GatheredFiles(
             tuple(files.values()),
-            tuple(MissingCompanion(name=f"{LOCAL}{path}", reason=reason) for path, reason in missing.items()),
+            tuple(MissingControlPlaneFile(name=f"{LOCAL}{path}", reason=reason) for path, reason in missing.items()),
         )
 
     def _expand_patterns(self, missing: dict[str, str]) -> Iterator[str]:
@@ -138,9 +144,9 @@ class FileCollection:
     """The files that were collected from one machine, by absolute path."""
 
     origin: str
-    limits: CompanionLimits
+    limits: ControlPlaneFileLimits
     cancellation: Cancellation
-    files: dict[str, CompanionFile] = field(default_factory=dict)
+    files: dict[str, ControlPlaneFile] = field(default_factory=dict)
     missing: dict[str, str] = field(default_factory=dict)
 
     def add(self, path: str, read: ReadFile, *, is_required: bool = False) -> None:
@@ -154,7 +160,7 @@ class FileCollection:
                 self.missing[path] = _TOO_MANY_FILES
             return
         try:
-            name = companion_name(self.origin, path)
+            name = control_plane_file_name(self.origin, path)
             content = read(path, remaining_bytes)
         except NodeUnreachable:
             raise
@@ -164,12 +170,14 @@ class FileCollection:
             self.missing[path] = _describe_error(error)
         else:
             if content is not None:
-                self.files[path] = CompanionFile(name, *content)
+                self.files[path] = ControlPlaneFile(name, *content)
             elif is_required:
                 self.missing[path] = "the file does not exist"
 
     def result(self) -> GatheredFiles:
-        missing = (MissingCompanion(name=f"{self.origin}{path}", reason=text) for path, text in self.missing.items())
+        missing = (
+            MissingControlPlaneFile(name=f"{self.origin}{path}", reason=text) for path, text in self.missing.items()
+        )
         return GatheredFiles(tuple(self.files.values()), tuple(missing))
 
 
@@ -185,8 +193,8 @@ class FileSearch(Protocol):
     def add_files(self, collection: FileCollection, *, list_files: ListFiles, read: ReadFile) -> None: ...
 
 
-class NodeCompanionSource:
-    """A `CompanionSource` that reads files from the control-plane nodes in parallel.
+class NodeControlPlaneFileSource:
+    """A `ControlPlaneFileSource` that reads files from the control-plane nodes in parallel.
 
     The limits on the total size and number of files are divided equally among the nodes. If a file listed in `optional`
     does not exist, it is not reported as missing. If `search` is set, the files that it finds are collected too.
@@ -205,10 +213,12 @@ class NodeCompanionSource:
         self._required_paths = tuple(dict.fromkeys(paths))
         self._search = search
 
-    def gather(self, *, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
+    def gather(self, *, limits: ControlPlaneFileLimits, cancellation: Cancellation) -> GatheredFiles:
         with closing(self._open_plane()) as plane:
             nodes = list(plane.nodes)
-            node_limits = CompanionLimits(limits.total_bytes // max(1, len(nodes)), limits.files // max(1, len(nodes)))
+            node_limits = ControlPlaneFileLimits(
+                limits.total_bytes // max(1, len(nodes)), limits.files // max(1, len(nodes))
+            )
             gathered = run_all(
                 lambda node: self._gather_from_node(node, node_limits, cancellation), nodes, limit=_PARALLEL_NODES
             )
@@ -217,7 +227,9 @@ class NodeCompanionSource:
             tuple(file for result in gathered for file in result.missing),
         )
 
-    def _gather_from_node(self, node: Node, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
+    def _gather_from_node(
+        self, node: Node, limits: ControlPlaneFileLimits, cancellation: Cancellation
+    ) -> GatheredFiles:
         collection = FileCollection(node.name, limits, cancellation)
         modes: dict[str, int] = {}
         small_files: dict[str, bytes] = {}

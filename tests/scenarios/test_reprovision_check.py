@@ -1,4 +1,4 @@
-"""Verification of a snapshot's control-plane files against its database, for a rebuild on blank machines."""
+"""Verification of a snapshot's control-plane files against its database, for reprovisioning."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from builders.kubeadm_files import (
     MANIFESTS,
     PKI,
     api_server,
-    as_companions,
+    as_control_plane_files,
     kubeadm_node,
     kubeadm_objects,
     kubeadm_settings,
@@ -26,12 +26,12 @@ from builders.upgrade import NEW, OLD, cluster_objects
 from etcd_dr.adapters.kubernetes.encryption import read_keys
 from etcd_dr.config.target import Target
 from etcd_dr.domain.kubeadm import machine_requirements as machine_checks
-from etcd_dr.domain.kubeadm.reprovision_files import select_rebuild_files
+from etcd_dr.domain.kubeadm.reprovision_files import select_reprovision_files
 from etcd_dr.domain.kubeadm.settings import KubeadmSettings
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.protobuf import encode_field
-from etcd_dr.domain.readiness.rebuild import RebuildAnswer, evaluate_rebuild
-from etcd_dr.domain.snapshots.companions import CompanionLimits
+from etcd_dr.domain.readiness.reprovision import ReprovisionAnswer, evaluate_reprovision
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFileLimits
 from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
@@ -40,11 +40,11 @@ from etcd_dr.hints import hint_commands
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.files import GatheredFiles
 from etcd_dr.ports.kubeadm import MachineFile
-from etcd_dr.workflows.companions import CompanionRequest, choose_replacement_files
+from etcd_dr.workflows.control_plane_files import ControlPlaneFileRequest, choose_replacement_files
 from etcd_dr.workflows.kubeadm.inherited_files import with_inherited_files
 from etcd_dr.workflows.kubeadm.kms_check import KmsResult
 from etcd_dr.workflows.kubeadm.machine_files import verify_files
-from etcd_dr.workflows.kubeadm.reprovision_check import check_rebuild_files
+from etcd_dr.workflows.kubeadm.reprovision_check import check_reprovision_files
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from etcd_dr.workflows.snapshots.verify import verify_snapshot
@@ -86,7 +86,9 @@ def check(directory: Path, files: Mapping[str, bytes], objects: Mapping[bytes, b
     """Return `no` or `unknown` for the code of each problem."""
     database = directory / "snapshot.db"
     database.write_bytes(snapshot_bytes_of(database_of(objects)))
-    problems = check_rebuild_files(database, as_companions(files), read_keys=read_keys, context=fake_context())
+    problems = check_reprovision_files(
+        database, as_control_plane_files(files), read_keys=read_keys, context=fake_context()
+    )
     return {problem.code: "unknown" if problem.is_unknown else "no" for problem in problems}
 
 
@@ -159,14 +161,14 @@ def test_an_unreadable_cluster_info_leaves_the_answer_unknown(tmp_path: Path) ->
 class FixedFiles:
     files: Mapping[str, bytes]
 
-    def gather(self, *, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
-        return GatheredFiles(tuple(as_companions(self.files)))
+    def gather(self, *, limits: ControlPlaneFileLimits, cancellation: Cancellation) -> GatheredFiles:
+        return GatheredFiles(tuple(as_control_plane_files(self.files)))
 
 
 def take(env: FakeEnvironment, files: Mapping[str, bytes], objects: Mapping[bytes, bytes] = OBJECTS) -> Snapshot:
     env.set_database(database_of(objects))
-    companions = CompanionRequest([FixedFiles(files)]) if files else None
-    dependencies = replace(env.ports, companions=companions, key_files=KeyFiles(read_keys))
+    control_plane_files = ControlPlaneFileRequest([FixedFiles(files)]) if files else None
+    dependencies = replace(env.ports, control_plane_files=control_plane_files, key_files=KeyFiles(read_keys))
     return take_snapshot(TakeSnapshotRequest(reason="on-demand", taken_by="test"), dependencies=dependencies).snapshot
 
 
@@ -177,7 +179,7 @@ def verify(env: FakeEnvironment) -> None:
 
 
 def recorded_codes(env: FakeEnvironment) -> list[str] | None:
-    problems = env.catalog.snapshots[-1].expects.rebuild
+    problems = env.catalog.snapshots[-1].expects.reprovision
     return None if problems is None else [problem.code for problem in problems]
 
 
@@ -233,9 +235,9 @@ def test_an_earlier_snapshot_has_the_key_for_encrypted_settings(tmp_path: Path) 
     env.clock.advance(60)
     newest = take(env, {}, objects)
 
-    status = evaluate_rebuild(newest, env.catalog.snapshots, remote_stores=frozenset({"main"}))
+    status = evaluate_reprovision(newest, env.catalog.snapshots, remote_stores=frozenset({"main"}))
 
-    assert status.answer is RebuildAnswer.YES
+    assert status.answer is ReprovisionAnswer.YES
 
 
 @pytest.mark.parametrize(("key_file", "is_external"), [("", True), (f"{PKI}/ca.key", False)])
@@ -282,7 +284,7 @@ def restore_accepts(config_maps: Mapping[str, Mapping[str, str]], *, etcd_versio
     step = CheckMachines(id="03-check-machines", phase=0, machines=(machine,), lost=(), kept=(), **texts)
     try:
         settings = KubeadmSettings.parse(config_maps)
-        machine_checks.check_settings(step, settings, select_rebuild_files(as_companions(NODE)))
+        machine_checks.check_settings(step, settings, select_reprovision_files(as_control_plane_files(NODE)))
         machine_checks.check_names(step, ())
         machine_checks.choose_endpoint(step, settings, port=6443)
     except RecoveryError:
@@ -300,7 +302,7 @@ DAMAGED_SETTINGS = [
 
 
 @pytest.mark.parametrize("etcd_version", ["3.4.23", "3.5.30", "3.6.18"])
-def test_readiness_promises_a_rebuild_exactly_if_the_restore_accepts_the_settings(
+def test_readiness_promises_reprovisioning_exactly_if_the_restore_accepts_the_settings(
     tmp_path: Path, etcd_version: str
 ) -> None:
     database = tmp_path / "snapshot.db"
@@ -309,8 +311,12 @@ def test_readiness_promises_a_rebuild_exactly_if_the_restore_accepts_the_setting
         settings = kubeadm_settings(kubernetesVersion=version, etcd=etcd, controlPlaneEndpoint=endpoint) | damage
         database.write_bytes(snapshot_bytes_of(database_of(kubeadm_objects(settings=settings))))
 
-        problems = check_rebuild_files(
-            database, as_companions(NODE), read_keys=read_keys, context=fake_context(), etcd_version=etcd_version
+        problems = check_reprovision_files(
+            database,
+            as_control_plane_files(NODE),
+            read_keys=read_keys,
+            context=fake_context(),
+            etcd_version=etcd_version,
         )
 
         assert (not problems) == restore_accepts(settings, etcd_version=etcd_version), settings
@@ -319,23 +325,23 @@ def test_readiness_promises_a_rebuild_exactly_if_the_restore_accepts_the_setting
 @pytest.mark.parametrize(
     ("settings", "code", "answer"),
     [
-        (kubeadm_settings(etcd=EXTERNAL_ETCD), "rebuild.external_etcd", RebuildAnswer.UNKNOWN),
-        (kubeadm_settings(kubernetesVersion="v1.37.0"), "rebuild.version_conflict", RebuildAnswer.NO),
-        (kubeadm_settings(etcd={"local": {"imageTag": "3.4.13-0"}}), "rebuild.version_conflict", RebuildAnswer.NO),
-        (kubeadm_settings() | DAMAGED_SETTINGS[1], "rebuild.settings_unreadable", RebuildAnswer.NO),
+        (kubeadm_settings(etcd=EXTERNAL_ETCD), "rebuild.external_etcd", ReprovisionAnswer.UNKNOWN),
+        (kubeadm_settings(kubernetesVersion="v1.37.0"), "rebuild.version_conflict", ReprovisionAnswer.NO),
+        (kubeadm_settings(etcd={"local": {"imageTag": "3.4.13-0"}}), "rebuild.version_conflict", ReprovisionAnswer.NO),
+        (kubeadm_settings() | DAMAGED_SETTINGS[1], "rebuild.settings_unreadable", ReprovisionAnswer.NO),
     ],
 )
 def test_settings_that_the_restore_rejects_are_a_reason_after_a_snapshot_and_after_a_verification(
-    tmp_path: Path, settings: dict[str, dict[str, str]], code: str, answer: RebuildAnswer
+    tmp_path: Path, settings: dict[str, dict[str, str]], code: str, answer: ReprovisionAnswer
 ) -> None:
     env = FakeEnvironment(tmp_path)
 
     snapshot = take(env, NODE, kubeadm_objects(settings=settings))
     verify(env)
 
-    rebuild = evaluate_rebuild(snapshot, remote_stores=frozenset({"main"}))
-    assert [reason.code for reason in rebuild.reasons if reason.next_step] == [code]
-    assert rebuild.answer is answer
+    reprovision = evaluate_reprovision(snapshot, remote_stores=frozenset({"main"}))
+    assert [reason.code for reason in reprovision.reasons if reason.next_step] == [code]
+    assert reprovision.answer is answer
     assert recorded_codes(env) == [code]
 
 
@@ -344,7 +350,7 @@ def test_advice_for_an_interrupted_upgrade_clears_the_version_conflict(tmp_path:
 
     def advice_after_snapshot(**versions: str) -> dict[str, str]:
         snapshot = take(env, NODE, cluster_objects(versions))
-        reasons = evaluate_rebuild(snapshot, remote_stores=frozenset({"main"})).reasons
+        reasons = evaluate_reprovision(snapshot, remote_stores=frozenset({"main"})).reasons
         return {reason.code: reason.next_step for reason in reasons}
 
     advice = advice_after_snapshot(cp1=NEW, cp2=OLD)["rebuild.version_conflict"]
@@ -365,7 +371,7 @@ def test_a_key_that_only_other_resources_need_is_tested_too(tmp_path: Path) -> N
 
 def test_a_verification_records_that_the_stored_files_were_damaged_and_later_repaired(tmp_path: Path) -> None:
     env = FakeEnvironment(tmp_path)
-    key = env.layout.companions(take(env, NODE).id)
+    key = env.layout.control_plane_files(take(env, NODE).id)
     intact = env.store.body(key)
 
     env.store.add_object(key, bytes(len(intact)))
@@ -385,5 +391,10 @@ def test_put_back_does_not_replace_a_ca_without_the_certificates_that_it_issued(
         plane.node("cp1").put_file(path, body, mode=0o600, deadline=1.0)
 
     with pytest.raises(UsageError, match="cannot restore the CA on cp1"):
-        choose_replacement_files(plane, as_companions(without(NODE, f"{PKI}/apiserver")), ["all"], deadline=1.0)
-    assert f"{PKI}/ca.crt" in choose_replacement_files(plane, as_companions(NODE, "cp1"), ["all"], deadline=1.0)["cp1"]
+        choose_replacement_files(
+            plane, as_control_plane_files(without(NODE, f"{PKI}/apiserver")), ["all"], deadline=1.0
+        )
+    assert (
+        f"{PKI}/ca.crt"
+        in choose_replacement_files(plane, as_control_plane_files(NODE, "cp1"), ["all"], deadline=1.0)["cp1"]
+    )

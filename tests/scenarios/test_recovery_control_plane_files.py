@@ -8,17 +8,17 @@ from pathlib import Path
 import pytest
 
 from builders.recovery import RecoveryHarness, after_step
-from etcd_dr.adapters.companions import NodeCompanionSource
+from etcd_dr.adapters.control_plane_files import NodeControlPlaneFileSource
 from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG
-from etcd_dr.domain.recovery.candidate import MissingCompanions
+from etcd_dr.domain.recovery.candidate import MissingControlPlaneFiles
 from etcd_dr.domain.recovery.plan import aside_suffix
-from etcd_dr.domain.recovery.steps import LiftFence, ReplaceFiles, RestoreCompanions, StartEtcd
+from etcd_dr.domain.recovery.steps import LiftFence, ReplaceFiles, RestoreControlPlaneFiles, StartEtcd
 from etcd_dr.errors import AccessDenied, StepFailed, ToolFailed, UsageError
-from etcd_dr.workflows.companions import (
-    CompanionRequest,
+from etcd_dr.workflows.control_plane_files import (
+    ControlPlaneFileRequest,
     choose_replacement_files,
-    find_missing_companions,
-    read_companions,
+    find_missing_control_plane_files,
+    read_control_plane_files,
 )
 from etcd_dr.workflows.snapshots.expectations import read_users
 from fakes.login import FakeLogin, fake_hash
@@ -28,14 +28,16 @@ SA_KEY = "/etc/kubernetes/pki/sa.key"
 APISERVER_MANIFEST = "/etc/kubernetes/manifests/kube-apiserver.yaml"
 
 
-def save_with_companions(recovery: RecoveryHarness) -> None:
-    source = NodeCompanionSource(lambda: recovery.control_plane, paths=[CA_KEY, SA_KEY, APISERVER_MANIFEST])
-    recovery.save_snapshot(companions=CompanionRequest([source]))
+def save_with_control_plane_files(recovery: RecoveryHarness) -> None:
+    source = NodeControlPlaneFileSource(lambda: recovery.control_plane, paths=[CA_KEY, SA_KEY, APISERVER_MANIFEST])
+    recovery.save_snapshot(control_plane_files=ControlPlaneFileRequest([source]))
 
 
-def missing_files(recovery: RecoveryHarness, *, can_be_opened: bool = True) -> MissingCompanions:
-    missing = find_missing_companions(recovery.control_plane, recovery.snapshot.manifest.companions, deadline=1.0)
-    return MissingCompanions(missing, can_be_opened=can_be_opened)
+def missing_files(recovery: RecoveryHarness, *, can_be_opened: bool = True) -> MissingControlPlaneFiles:
+    missing = find_missing_control_plane_files(
+        recovery.control_plane, recovery.snapshot.manifest.control_plane_files, deadline=1.0
+    )
+    return MissingControlPlaneFiles(missing, can_be_opened=can_be_opened)
 
 
 @pytest.fixture
@@ -43,7 +45,7 @@ def recovery(recovery: RecoveryHarness) -> RecoveryHarness:
     """The snapshot contains three files of each node. cp1 has lost all three, and cp2 has lost the CA key."""
     for node in recovery.control_plane.nodes:
         node.files |= {path: f"{path} of {node.name}".encode() for path in (CA_KEY, SA_KEY, APISERVER_MANIFEST)}
-    save_with_companions(recovery)
+    save_with_control_plane_files(recovery)
     recovery.control_plane.node("cp1").files.clear()
     del recovery.control_plane.node("cp2").files[CA_KEY]
     return recovery
@@ -53,9 +55,9 @@ def test_missing_files_are_restored_before_etcd_starts(recovery: RecoveryHarness
     """Each node gets its own files. A file that was created after planning is not overwritten."""
     plan = recovery.restore_plan(missing_files(recovery))
 
-    steps = {step.node: step.paths for step in plan.steps if isinstance(step, RestoreCompanions)}
+    steps = {step.node: step.paths for step in plan.steps if isinstance(step, RestoreControlPlaneFiles)}
     assert steps == {"cp1": (CA_KEY, SA_KEY), "cp2": (CA_KEY,)}
-    last_restore_phase = max(step.phase for step in plan.steps if isinstance(step, RestoreCompanions))
+    last_restore_phase = max(step.phase for step in plan.steps if isinstance(step, RestoreControlPlaneFiles))
     assert last_restore_phase < min(step.phase for step in plan.steps if isinstance(step, StartEtcd))
 
     recovery.control_plane.node("cp1").files[CA_KEY] = b"newer"
@@ -71,7 +73,9 @@ def test_removed_service_settings_do_not_return(recovery: RecoveryHarness, path:
     files = recovery.control_plane.node("cp3").files
     files[path] = b"removed after the snapshot"
     recovery.save_snapshot(
-        companions=CompanionRequest([NodeCompanionSource(lambda: recovery.control_plane, paths=[path])])
+        control_plane_files=ControlPlaneFileRequest(
+            [NodeControlPlaneFileSource(lambda: recovery.control_plane, paths=[path])]
+        )
     )
     del files[path]
 
@@ -85,7 +89,9 @@ def test_static_pod_manifests_must_be_restored_manually(recovery: RecoveryHarnes
     """
     plan = recovery.restore_plan(missing_files(recovery))
 
-    assert not any(APISERVER_MANIFEST in step.paths for step in plan.steps if isinstance(step, RestoreCompanions))
+    assert not any(
+        APISERVER_MANIFEST in step.paths for step in plan.steps if isinstance(step, RestoreControlPlaneFiles)
+    )
     assert any("cp1" in advice and APISERVER_MANIFEST in advice for advice in plan.afterwards)
     assert not any("cp3" in advice and "missing" in advice for advice in plan.afterwards)
     assert plan.surroundings == ()
@@ -99,14 +105,16 @@ def test_plan_skips_files_that_exist_or_cannot_be_decrypted(recovery: RecoveryHa
         node.files |= dict.fromkeys((CA_KEY, SA_KEY, APISERVER_MANIFEST), b"there")
     plan_without_loss = recovery.restore_plan(missing_files(recovery))
 
-    assert not any(isinstance(step, RestoreCompanions) for step in (*plan_without_key.steps, *plan_without_loss.steps))
+    assert not any(
+        isinstance(step, RestoreControlPlaneFiles) for step in (*plan_without_key.steps, *plan_without_loss.steps)
+    )
     assert any(CA_KEY in advice and SA_KEY in advice for advice in plan_without_key.afterwards)
 
 
 def test_files_come_from_the_newest_snapshot_that_has_them(recovery: RecoveryHarness) -> None:
     """A later snapshot, such as the safety snapshot of a member replacement, lacks the lost files."""
     plan = recovery.rebuild_plan(missing_files(recovery))
-    save_with_companions(recovery)
+    save_with_control_plane_files(recovery)
 
     recovery.run(plan)
 
@@ -114,11 +122,11 @@ def test_files_come_from_the_newest_snapshot_that_has_them(recovery: RecoveryHar
     assert recovery.control_plane.node("cp2").files[CA_KEY] == f"{CA_KEY} of cp2".encode()
 
 
-def request_replacement(recovery: RecoveryHarness, *requested: str) -> MissingCompanions:
+def request_replacement(recovery: RecoveryHarness, *requested: str) -> MissingControlPlaneFiles:
     """Return the planner's input for `--restore-file` with the requested paths."""
-    facts = recovery.snapshot.manifest.companions
+    facts = recovery.snapshot.manifest.control_plane_files
     assert facts is not None
-    files = read_companions(recovery.archive, recovery.snapshot.id, facts, decoder=recovery.decoder)
+    files = read_control_plane_files(recovery.archive, recovery.snapshot.id, facts, decoder=recovery.decoder)
     chosen = choose_replacement_files(recovery.control_plane, files, requested, deadline=1.0)
     return replace(missing_files(recovery), replaced=chosen, snapshot_id=str(recovery.snapshot.id))
 
@@ -127,7 +135,7 @@ def request_replacement(recovery: RecoveryHarness, *requested: str) -> MissingCo
 def test_requested_file_is_replaced_and_abort_reverts_it(recovery: RecoveryHarness, requested: str) -> None:
     """The file is replaced before the API server starts. The abort keeps the files that had been missing."""
     files = recovery.control_plane.node("cp3").files
-    files[SA_KEY] = b"key of the rebuilt node"
+    files[SA_KEY] = b"key of the reinstalled node"
     recovery.plan = plan = recovery.restore_plan(request_replacement(recovery, requested))
 
     [step] = [step for step in plan.steps if isinstance(step, ReplaceFiles)]
@@ -137,10 +145,10 @@ def test_requested_file_is_replaced_and_abort_reverts_it(recovery: RecoveryHarne
 
     recovery.run_until_node_fails("start_etcd", node="cp3")
     assert files[SA_KEY] == f"{SA_KEY} of cp3".encode()
-    assert files[f"{SA_KEY}.{aside_suffix(plan.recovery_id)}"] == b"key of the rebuilt node"
+    assert files[f"{SA_KEY}.{aside_suffix(plan.recovery_id)}"] == b"key of the reinstalled node"
 
     assert "Control-plane files that the recovery restored remain on the nodes." in recovery.abort().warnings
-    assert files[SA_KEY] == b"key of the rebuilt node"
+    assert files[SA_KEY] == b"key of the reinstalled node"
     assert recovery.control_plane.node("cp2").files[CA_KEY] == f"{CA_KEY} of cp2".encode()
 
 

@@ -24,16 +24,16 @@ from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.keys import fingerprint_node_files
 from etcd_dr.domain.platforms import NODE_FILES_PLATFORM
 from etcd_dr.domain.snapshots.backup_rules import get_backup_rules
-from etcd_dr.domain.snapshots.companions import (
-    CompanionFile,
-    CompanionLimits,
-    find_companion,
-    missing_companions,
+from etcd_dr.domain.snapshots.control_plane_files import (
+    ControlPlaneFile,
+    ControlPlaneFileLimits,
+    find_control_plane_file,
+    missing_files,
     pack,
     parse_name,
     unpack,
 )
-from etcd_dr.domain.snapshots.manifest import CompanionsFacts, MissingCompanion
+from etcd_dr.domain.snapshots.manifest import ControlPlaneFilesFacts, MissingControlPlaneFile
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.errors import (
@@ -50,7 +50,7 @@ from etcd_dr.errors import (
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.files import CompanionSource, FileSink, GatheredFiles, atomic_file, check_new_directory
+from etcd_dr.ports.files import ControlPlaneFileSource, FileSink, GatheredFiles, atomic_file, check_new_directory
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.fallback import try_each_store
 from etcd_dr.workflows.transfer import ReadBackResult, read_back
@@ -64,12 +64,14 @@ _MAX_ARCHIVE_BYTES = 256 << 20  # The archive is held in memory, so the size in 
 
 
 @dataclass(frozen=True, slots=True)
-class CompanionRequest:
-    sources: Sequence[CompanionSource]
+class ControlPlaneFileRequest:
+    sources: Sequence[ControlPlaneFileSource]
     settings: ControlPlaneFilesSection = field(default_factory=ControlPlaneFilesSection)
 
 
-def gather_companions(request: CompanionRequest, *, encoder: Encoder, context: Context) -> GatheredFiles:
+def gather_control_plane_files(
+    request: ControlPlaneFileRequest, *, encoder: Encoder, context: Context
+) -> GatheredFiles:
     """Collect the control-plane files to save with a snapshot.
 
     Raises ConfigError if the files must be encrypted but encryption is disabled, and FileUnreadable if a required file
@@ -84,10 +86,10 @@ def gather_companions(request: CompanionRequest, *, encoder: Encoder, context: C
             "instead, set `control_plane_files.allow_unencrypted: true`. Anyone with read access to the store can "
             "then read them.",
         )
-    files: list[CompanionFile] = []
-    missing: list[MissingCompanion] = []
+    files: list[ControlPlaneFile] = []
+    missing: list[MissingControlPlaneFile] = []
     for source in request.sources:
-        remaining = CompanionLimits(
+        remaining = ControlPlaneFileLimits(
             settings.max_total_bytes - sum(len(file.body) for file in files), settings.max_files - len(files)
         )
         gathered = source.gather(limits=remaining, cancellation=context.cancellation)
@@ -106,22 +108,22 @@ def gather_companions(request: CompanionRequest, *, encoder: Encoder, context: C
     return GatheredFiles(tuple(files), tuple(missing))
 
 
-def store_companions(
+def store_control_plane_files(
     archive: Archive, snapshot_id: SnapshotId, gathered: GatheredFiles, *, encoder: Encoder
-) -> CompanionsFacts:
+) -> ControlPlaneFilesFacts:
     plain = pack(gathered.files)
     pieces: list[bytes] = []
     encoder.encode(iter([plain]), pieces.append)
     stored = b"".join(pieces)
     digest = _digest(stored)
-    key = archive.layout.companions(snapshot_id)
+    key = archive.layout.control_plane_files(snapshot_id)
     archive.store.put(key, stored, if_absent=True)
     check = read_back(archive, key, digest=digest, size_bytes=len(stored))
     if check.result is not VerificationResult.PASSED:
         raise StoreError(
             f"failed to verify the uploaded control-plane files: {check.detail}", subject=archive.store.url(key)
         )
-    return CompanionsFacts(
+    return ControlPlaneFilesFacts(
         plain_digest=_digest(plain),
         plain_size_bytes=len(plain),
         stored_digest=digest,
@@ -132,14 +134,16 @@ def store_companions(
     )
 
 
-def check_companions(archive: Archive, snapshot_id: SnapshotId, facts: CompanionsFacts) -> ReadBackResult:
-    key = archive.layout.companions(snapshot_id)
+def check_control_plane_files(
+    archive: Archive, snapshot_id: SnapshotId, facts: ControlPlaneFilesFacts
+) -> ReadBackResult:
+    key = archive.layout.control_plane_files(snapshot_id)
     return read_back(archive, key, digest=facts.stored_digest, size_bytes=facts.stored_size_bytes)
 
 
-def read_companions(
-    archive: Archive, snapshot_id: SnapshotId, facts: CompanionsFacts, *, decoder: Decoder
-) -> tuple[CompanionFile, ...]:
+def read_control_plane_files(
+    archive: Archive, snapshot_id: SnapshotId, facts: ControlPlaneFilesFacts, *, decoder: Decoder
+) -> tuple[ControlPlaneFile, ...]:
     """Return the control-plane files sorted by name. Raises SnapshotDamaged if the archive is damaged."""
     return try_each_store(
         archive,
@@ -149,13 +153,13 @@ def read_companions(
     )
 
 
-def try_read_companions(
+def try_read_control_plane_files(
     archive: Archive, snapshot: Snapshot, *, decoder: Callable[[], Decoder]
-) -> tuple[CompanionFile, ...]:
+) -> tuple[ControlPlaneFile, ...]:
     """Return a snapshot's control-plane files, or none if they cannot be read. Verifications report those errors."""
-    facts = snapshot.manifest.companions
+    facts = snapshot.manifest.control_plane_files
     try:
-        return read_companions(archive, snapshot.id, facts, decoder=decoder()) if facts is not None else ()
+        return read_control_plane_files(archive, snapshot.id, facts, decoder=decoder()) if facts is not None else ()
     except Cancelled:
         raise
     except EtcdDrError:
@@ -163,9 +167,9 @@ def try_read_companions(
 
 
 def _read_from_store(
-    archive: Archive, snapshot_id: SnapshotId, facts: CompanionsFacts, decoder: Decoder
-) -> tuple[CompanionFile, ...]:
-    key = archive.layout.companions(snapshot_id)
+    archive: Archive, snapshot_id: SnapshotId, facts: ControlPlaneFilesFacts, decoder: Decoder
+) -> tuple[ControlPlaneFile, ...]:
+    key = archive.layout.control_plane_files(snapshot_id)
     subject = archive.store.url(key)
     if max(facts.plain_size_bytes, facts.stored_size_bytes) > _MAX_ARCHIVE_BYTES:
         raise SnapshotDamaged("the size of the control-plane files in the manifest exceeds the limit", subject=subject)
@@ -182,14 +186,16 @@ def _read_from_store(
         raise SnapshotDamaged(
             "the decoded control-plane files do not match the checksum in the manifest", subject=subject
         )
-    return unpack(bytes(plain), subject=subject, limits=CompanionLimits(files=len(facts.files)))
+    return unpack(bytes(plain), subject=subject, limits=ControlPlaneFileLimits(files=len(facts.files)))
 
 
 def _digest(body: bytes) -> Digest:
     return Digest.of_sha256(hashlib.sha256(body).digest())
 
 
-def extract_companions(files: Sequence[CompanionFile], directory: Path, *, sink: FileSink) -> tuple[Path, ...]:
+def extract_control_plane_files(
+    files: Sequence[ControlPlaneFile], directory: Path, *, sink: FileSink
+) -> tuple[Path, ...]:
     """Write the files to a new directory, with one subdirectory per node."""
     for file in files:
         parse_name(file.name)
@@ -205,8 +211,8 @@ def extract_companions(files: Sequence[CompanionFile], directory: Path, *, sink:
     return tuple(written)
 
 
-def find_missing_companions(
-    plane: ControlPlane, facts: CompanionsFacts | None, *, deadline: float
+def find_missing_control_plane_files(
+    plane: ControlPlane, facts: ControlPlaneFilesFacts | None, *, deadline: float
 ) -> Mapping[str, tuple[str, ...]]:
     """Return the absolute paths of the control-plane files that are missing from each node.
 
@@ -220,7 +226,7 @@ def find_missing_companions(
     for node in plane.nodes:
         has_file = partial(file_exists, node, limit_bytes=largest + (1 << 20), deadline=deadline)
         try:
-            missing_paths = missing_companions(facts, node=node.name, has_file=has_file)
+            missing_paths = missing_files(facts, node=node.name, has_file=has_file)
         except NodeError:
             continue
         # The user may have removed such a file on purpose, and the recovery was planned without it.
@@ -241,7 +247,7 @@ def file_exists(node: Node, path: str, *, limit_bytes: int, deadline: float) -> 
 
 
 def choose_replacement_files(
-    plane: ControlPlane, files: Sequence[CompanionFile], requested: Sequence[str], *, deadline: float
+    plane: ControlPlane, files: Sequence[ControlPlaneFile], requested: Sequence[str], *, deadline: float
 ) -> Mapping[str, Mapping[str, str]]:
     """Select the files on each node to overwrite with their backup copies.
 
@@ -279,12 +285,12 @@ def _is_below(path: str, root: str) -> bool:
 
 
 def _choose_for_node(
-    node: Node, files: Sequence[CompanionFile], paths: Sequence[str], requested: Sequence[str], *, deadline: float
+    node: Node, files: Sequence[ControlPlaneFile], paths: Sequence[str], requested: Sequence[str], *, deadline: float
 ) -> dict[str, str]:
     current_contents: dict[str, bytes] = {}
-    saved_files: dict[str, CompanionFile] = {}
+    saved_files: dict[str, ControlPlaneFile] = {}
     for path in paths:
-        file = _select_companion(files, node=node.name, path=path)
+        file = _select_control_plane_file(files, node=node.name, path=path)
         if file is None or not (ALL in requested or any(_is_below(path, root) for root in requested)):
             continue
         body = node.read_file(path, limit_bytes=len(file.body) + (1 << 20), deadline=deadline)
@@ -309,12 +315,12 @@ def _choose_for_node(
     return {path: saved_files[path].name for path in sorted(chosen)}
 
 
-def _raise_if_only_identity_is_stored(node: Node, files: Sequence[CompanionFile], *, deadline: float) -> None:
+def _raise_if_only_identity_is_stored(node: Node, files: Sequence[ControlPlaneFile], *, deadline: float) -> None:
     """Raise UsageError if replacing a node's CA would leave it with certificates that the CA did not issue."""
     certificate = get_backup_rules(NODE_FILES_PLATFORM).api_server_certificate(files)
     if certificate is None:
         return
-    is_stored = find_companion(files, node=node.name, path=certificate) is not None
+    is_stored = find_control_plane_file(files, node=node.name, path=certificate) is not None
     if not is_stored and file_exists(node, certificate, limit_bytes=1 << 20, deadline=deadline):
         raise UsageError(
             f"cannot restore the CA on {node.name}, because the snapshot has none of the node's certificates from that CA",
@@ -326,13 +332,13 @@ def _raise_if_only_identity_is_stored(node: Node, files: Sequence[CompanionFile]
         )
 
 
-def _select_companion(files: Sequence[CompanionFile], *, node: str, path: str) -> CompanionFile | None:
+def _select_control_plane_file(files: Sequence[ControlPlaneFile], *, node: str, path: str) -> ControlPlaneFile | None:
     """Return the saved control-plane file to restore at `path` on a node, if any.
 
     All nodes must use the same service account key pair, so the most common saved version is returned for those files.
     Versions can differ if a node was reinstalled with new keys before the snapshot was taken.
     """
-    node_file = find_companion(files, node=node, path=path)
+    node_file = find_control_plane_file(files, node=node, path=path)
     versions = [file for file in files if parse_name(file.name)[1] == path]
     if versions and fingerprint_node_files(node, {path: versions[0].body}).token_keys:
         [(body, _)] = Counter(file.body for file in versions).most_common(1)

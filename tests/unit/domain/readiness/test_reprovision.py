@@ -14,25 +14,25 @@ from etcd_dr.config.target import Target
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
 from etcd_dr.domain.health.findings.evaluation import evaluate_readiness
 from etcd_dr.domain.health.readiness_facts import ReadinessFacts
-from etcd_dr.domain.nodes.expectations import ControlPlaneFacts, Expectations, RebuildProblem
+from etcd_dr.domain.nodes.expectations import ControlPlaneFacts, Expectations, ReprovisionProblem
 from etcd_dr.domain.nodes.report import NodeAccess
-from etcd_dr.domain.readiness.rebuild import RebuildAnswer, evaluate_rebuild
+from etcd_dr.domain.readiness.reprovision import ReprovisionAnswer, evaluate_reprovision
 from etcd_dr.domain.readiness.verdict import ReadinessSettings
-from etcd_dr.domain.snapshots.manifest import MissingCompanion, SourceFacts
-from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
+from etcd_dr.domain.snapshots.manifest import MissingControlPlaneFile, SourceFacts
+from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.domain.snapshots.snapshot import Snapshot, SnapshotLocation
 from etcd_dr.errors import Failure
 from etcd_dr.hints import hint_commands
 from etcd_dr.workflows.readiness.settings import remote_stores
-from fakes.catalog import catalog_of, companions_facts, snapshot, utc_time, with_manifest
+from fakes.catalog import catalog_of, control_plane_files_facts, snapshot, utc_time, with_manifest
 
 NOW = utc_time("2026-08-20 03:30")
 REMOTE = frozenset({"offsite"})
 PLAIN_ETCD = Expectations(events=0, content=ClusterFingerprint())
 KUBERNETES = Expectations(events=0, content=ClusterFingerprint(namespaces=("uid",)))
-TALOS = KUBERNETES.replace(rebuild=(), control_plane=ControlPlaneFacts())
-NO_IDENTITY = RebuildProblem(code="rebuild.identity_missing", summary="no keys")
-KMS = RebuildProblem(code="rebuild.kms", summary="a KMS", is_unknown=True)
+TALOS = KUBERNETES.replace(reprovision=(), control_plane=ControlPlaneFacts())
+NO_IDENTITY = ReprovisionProblem(code="rebuild.identity_missing", summary="no keys")
+KMS = ReprovisionProblem(code="rebuild.kms", summary="a KMS", is_unknown=True)
 FAILURE = Failure("store.unreachable", "connection refused")
 CONFIG = "/system/state/config.yaml"
 
@@ -40,15 +40,18 @@ CONFIG = "/system/state/config.yaml"
 def backup(
     expects: Expectations | None, *, kind: str = "etcd", stored: tuple[str, ...] = (), missing: tuple[str, ...] = ()
 ) -> Snapshot:
-    absent = tuple(MissingCompanion(name=name, reason="denied") for name in missing)
-    companions = companions_facts(*stored).replace(missing=absent) if stored or missing else None
+    absent = tuple(MissingControlPlaneFile(name=name, reason="denied") for name in missing)
+    control_plane_files = control_plane_files_facts(*stored).replace(missing=absent) if stored or missing else None
     return with_manifest(
-        snapshot("2026-08-20 03:00"), expects=expects, source=SourceFacts(kind=kind), companions=companions
+        snapshot("2026-08-20 03:00"),
+        expects=expects,
+        source=SourceFacts(kind=kind),
+        control_plane_files=control_plane_files,
     )
 
 
-def checked(*problems: RebuildProblem) -> Expectations:
-    return KUBERNETES.replace(rebuild=problems)
+def checked(*problems: ReprovisionProblem) -> Expectations:
+    return KUBERNETES.replace(reprovision=problems)
 
 
 @pytest.mark.parametrize(
@@ -82,7 +85,10 @@ def checked(*problems: RebuildProblem) -> Expectations:
         pytest.param(backup(checked(), missing=("local/etc/a/b",)), "unknown", ["file_missing"], id="unreadable file"),
         pytest.param(backup(checked(), stored=("cp1/a",), missing=("cp2/a",)), "yes", [], id="another node has it"),
         pytest.param(
-            replace(backup(checked()), companions_failure=FAILURE), "unknown", ["files_unreadable"], id="no access"
+            replace(backup(checked()), control_plane_files_failure=FAILURE),
+            "unknown",
+            ["files_unreadable"],
+            id="no access",
         ),
         pytest.param(
             replace(backup(checked()), locations=(SnapshotLocation("disk"),)),
@@ -93,7 +99,7 @@ def checked(*problems: RebuildProblem) -> Expectations:
     ],
 )
 def test_answer(source: Snapshot, answer: str, codes: list[str]) -> None:
-    status = evaluate_rebuild(source, remote_stores=REMOTE)
+    status = evaluate_reprovision(source, remote_stores=REMOTE)
 
     assert status.answer == answer
     assert [reason.code for reason in status.reasons] == [f"rebuild.{code}" for code in codes]
@@ -112,9 +118,9 @@ def test_answer(source: Snapshot, answer: str, codes: list[str]) -> None:
 def test_stores_that_may_be_lost_with_the_machines(settings: dict[str, object], is_remote: bool) -> None:
     stores = remote_stores(Target(store=StoreSection.model_validate({"name": "main", **settings})))
 
-    answer = evaluate_rebuild(backup(PLAIN_ETCD), remote_stores=stores).answer
+    answer = evaluate_reprovision(backup(PLAIN_ETCD), remote_stores=stores).answer
 
-    assert answer is (RebuildAnswer.YES if is_remote else RebuildAnswer.UNKNOWN)
+    assert answer is (ReprovisionAnswer.YES if is_remote else ReprovisionAnswer.UNKNOWN)
 
 
 @pytest.mark.parametrize(
@@ -128,9 +134,9 @@ def test_stores_that_may_be_lost_with_the_machines(settings: dict[str, object], 
 def test_a_missing_file_is_reported_with_the_helm_values_that_mount_it(
     paths: tuple[str, ...], mounts: list[str]
 ) -> None:
-    problem = RebuildProblem(code="rebuild.file_missing", summary="missing", paths=paths)
+    problem = ReprovisionProblem(code="rebuild.file_missing", summary="missing", paths=paths)
 
-    [reason] = evaluate_rebuild(backup(checked(problem)), remote_stores=REMOTE).reasons
+    [reason] = evaluate_reprovision(backup(checked(problem)), remote_stores=REMOTE).reasons
 
     assert yaml.safe_load(hint_commands(reason.next_step)[0]) == {"kubeadmHostPaths": mounts}
 
@@ -153,24 +159,26 @@ def facts_of(*snapshots: Snapshot) -> ReadinessFacts:
     ],
 )
 def test_readiness_needs_a_restorable_snapshot_but_no_node(facts: ReadinessFacts, answer: str) -> None:
-    assert evaluate_readiness(facts).rebuild.answer == answer
+    assert evaluate_readiness(facts).reprovision.answer == answer
 
 
 def test_the_answer_does_not_change_the_readiness_verdict() -> None:
     complete = evaluate_readiness(facts_of(backup(checked())))
     incomplete = evaluate_readiness(facts_of(backup(checked(NO_IDENTITY))))
 
-    assert (complete.rebuild.answer, incomplete.rebuild.answer) == ("yes", "no")
+    assert (complete.reprovision.answer, incomplete.reprovision.answer) == ("yes", "no")
     assert complete.reasons == incomplete.reasons
 
 
-@pytest.mark.parametrize("code", RebuildCode)
+@pytest.mark.parametrize("code", ReprovisionCode)
 @pytest.mark.parametrize("path", ["/etc/kubernetes/audit.yaml", "/srv/audit.yaml"])
 @pytest.mark.parametrize("kind", ["etcd", "talos"])
-def test_every_reason_has_one_next_step(code: RebuildCode, path: str, kind: str) -> None:
-    expects = TALOS.replace(rebuild=(RebuildProblem(code=code, summary="a problem", paths=(path,)),))
+def test_every_reason_has_one_next_step(code: ReprovisionCode, path: str, kind: str) -> None:
+    expects = TALOS.replace(reprovision=(ReprovisionProblem(code=code, summary="a problem", paths=(path,)),))
 
-    reasons = evaluate_rebuild(backup(expects, kind=kind, stored=(f"a{CONFIG}",)), remote_stores=frozenset()).reasons
+    reasons = evaluate_reprovision(
+        backup(expects, kind=kind, stored=(f"a{CONFIG}",)), remote_stores=frozenset()
+    ).reasons
 
     assert code in {reason.code for reason in reasons}
     for reason in reasons:

@@ -1,4 +1,4 @@
-"""The problems that prevent a rebuild on blank machines, and the checks that all platforms share."""
+"""The problems that prevent reprovisioning, and the checks that all platforms share."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from enum import StrEnum
 
 import yaml
 
-from etcd_dr.domain.nodes.expectations import RebuildProblem
+from etcd_dr.domain.nodes.expectations import ReprovisionProblem
 from etcd_dr.domain.nodes.keys import fingerprint_pem
 from etcd_dr.domain.objects.body import ObjectField
 from etcd_dr.domain.objects.stored import read_object
@@ -22,8 +22,8 @@ ROOT_CA = b"/configmaps/kube-system/kube-root-ca.crt"
 _CONFIG_MAP_DATA = ObjectField(2, "data")
 
 
-class RebuildCode(StrEnum):
-    """The codes of `RebuildProblem`. They are stable, and are listed in docs/concepts/recovery-readiness.md."""
+class ReprovisionCode(StrEnum):
+    """The codes of `ReprovisionProblem`. They are stable, and are listed in docs/concepts/recovery-readiness.md."""
 
     IDENTITY_MISSING = "rebuild.identity_missing"
     FILE_MISSING = "rebuild.file_missing"
@@ -88,20 +88,20 @@ def cluster_info_cas(kubeconfig: str) -> bytes:
         return b""
 
 
-def check_key_file(path: str, trial: KeyFileTrial) -> Iterator[RebuildProblem]:
+def check_key_file(path: str, trial: KeyFileTrial) -> Iterator[ReprovisionProblem]:
     if not trial.decrypts_all:
-        yield RebuildProblem(
-            code=RebuildCode.SECRETS_UNREADABLE,
+        yield ReprovisionProblem(
+            code=ReprovisionCode.SECRETS_UNREADABLE,
             summary=f"the stored {path} decrypts {trial.opened} of {trial.tried} sampled encrypted objects "
             f"({trial.problem})",
             paths=(path,),
         )
 
 
-def check_kms(*, uses_kms: bool) -> Iterator[RebuildProblem]:
+def check_kms(*, uses_kms: bool) -> Iterator[ReprovisionProblem]:
     if uses_kms:
-        yield RebuildProblem(
-            code=RebuildCode.KMS,
+        yield ReprovisionProblem(
+            code=ReprovisionCode.KMS,
             summary="the snapshot has objects that are encrypted with a key in a KMS, which is not in the backup",
             is_unknown=True,
         )

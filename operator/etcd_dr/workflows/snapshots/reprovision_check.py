@@ -1,4 +1,4 @@
-"""Verifies a snapshot's control-plane files against its database, for a rebuild on blank machines.
+"""Verifies a snapshot's control-plane files against its database, for reprovisioning.
 
 The check runs when a snapshot is taken, because the operator has no key to decrypt the files later. Verifications and
 drills repeat it with the stored files. A platform implements it in `workflows/<platform>/reprovision_check.py`.
@@ -11,18 +11,18 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar
 
-from etcd_dr.domain.nodes.expectations import Expectations, RebuildProblem
+from etcd_dr.domain.nodes.expectations import Expectations, ReprovisionProblem
 from etcd_dr.domain.platforms import load_implementation, platform_of_source
-from etcd_dr.domain.snapshots.companions import CompanionFile
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
 from etcd_dr.domain.snapshots.file_coverage import FileCoverage
 from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
-from etcd_dr.domain.snapshots.rebuild_check import RebuildCode
+from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Cancelled, EtcdDrError, ObjectMissing, SnapshotDamaged
 from etcd_dr.ports.encryption_at_rest import ReadKeys
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.companions import read_companions
+from etcd_dr.workflows.control_plane_files import read_control_plane_files
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.control_plane_data import ControlPlaneData, read_control_plane_data
 from etcd_dr.workflows.snapshots.key_files import (
@@ -35,7 +35,7 @@ class BackupContents:
     """A snapshot's data and the control-plane files to compare with it."""
 
     data: ControlPlaneData
-    files: Sequence[CompanionFile]
+    files: Sequence[ControlPlaneFile]
     read_keys: ReadKeys
     etcd_version: str
     """The version that wrote the database, or an empty string if it is unknown."""
@@ -54,10 +54,10 @@ class ReprovisionCheck:
         return expects
 
 
-def with_rebuild_check(
+def with_reprovision_check(
     expects: Expectations,
     database: Path,
-    files: Sequence[CompanionFile],
+    files: Sequence[ControlPlaneFile],
     *,
     source: str,
     etcd_version: str,
@@ -84,7 +84,7 @@ def with_rebuild_check(
         return expects
 
 
-def with_stored_rebuild_check(
+def with_stored_reprovision_check(
     expects: Expectations,
     database: Path,
     snapshot: Snapshot,
@@ -92,28 +92,30 @@ def with_stored_rebuild_check(
     trials: Sequence[KeyFileTrial],
     dependencies: KeyFileDependencies,
 ) -> Expectations:
-    """Like `with_rebuild_check`, but read the control-plane files that a rebuild would use from the store."""
+    """Like `with_reprovision_check`, but read the control-plane files that reprovisioning would use from the store."""
     if not expects.is_kubernetes:
         return expects
-    files: Sequence[CompanionFile] = ()
+    files: Sequence[ControlPlaneFile] = ()
     try:
         holder = _find_files(snapshot, dependencies.archive)
         if holder is not snapshot:
-            expects = expects.replace(rebuild=None)  # An earlier result may refer to other files.
-        expects = expects.replace(rebuild_files_from=None if holder is snapshot else holder.summary.id)
-        if (companions := holder.manifest.companions) is not None:
-            files = read_companions(dependencies.archive, holder.id, companions, decoder=dependencies.decoder)
+            expects = expects.replace(reprovision=None)  # An earlier result may refer to other files.
+        expects = expects.replace(reprovision_files_from=None if holder is snapshot else holder.summary.id)
+        if (control_plane_files := holder.manifest.control_plane_files) is not None:
+            files = read_control_plane_files(
+                dependencies.archive, holder.id, control_plane_files, decoder=dependencies.decoder
+            )
     except Cancelled:
         raise
     except EtcdDrError as error:
-        problem = RebuildProblem(
-            code=RebuildCode.FILES_UNREADABLE,
+        problem = ReprovisionProblem(
+            code=ReprovisionCode.FILES_UNREADABLE,
             summary=f"cannot read the snapshot's control-plane files: {error.message}",
             is_unknown=not isinstance(error, SnapshotDamaged | ObjectMissing),
         )
-        earlier = [other for other in expects.rebuild or () if other.code != problem.code]
-        return expects.replace(rebuild=(problem, *earlier))
-    return with_rebuild_check(
+        earlier = [other for other in expects.reprovision or () if other.code != problem.code]
+        return expects.replace(reprovision=(problem, *earlier))
+    return with_reprovision_check(
         expects,
         database,
         files,

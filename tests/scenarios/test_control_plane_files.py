@@ -9,17 +9,22 @@ from pathlib import Path
 import pytest
 
 from builders.environment import FakeEnvironment
-from etcd_dr.adapters.companions import LocalCompanionSource
+from etcd_dr.adapters.control_plane_files import LocalControlPlaneFileSource
 from etcd_dr.adapters.kubernetes.encryption import read_keys
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.config.cluster import ControlPlaneFilesSection
-from etcd_dr.domain.snapshots.companions import CompanionFile, CompanionLimits
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile, ControlPlaneFileLimits
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.errors import ConfigError, FileUnreadable, IdentityMissing, SnapshotDamaged, StoreFull, UsageError
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.files import GatheredFiles
-from etcd_dr.workflows.companions import CompanionRequest, check_companions, extract_companions, read_companions
+from etcd_dr.workflows.control_plane_files import (
+    ControlPlaneFileRequest,
+    check_control_plane_files,
+    extract_control_plane_files,
+    read_control_plane_files,
+)
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from etcd_dr.workflows.snapshots.removal import build_removal_record, delete_objects
 from etcd_dr.workflows.snapshots.take import SnapshotOutcome, TakeSnapshotRequest, take_snapshot
@@ -44,37 +49,41 @@ def env(tmp_path: Path) -> FakeEnvironment:
     return FakeEnvironment(tmp_path, keys=100)
 
 
-def take_with_companions(
+def take_with_control_plane_files(
     env: FakeEnvironment, *paths: Path, required: bool = False, allow_unencrypted: bool = False
 ) -> SnapshotOutcome:
-    source = LocalCompanionSource([str(path) for path in paths])
+    source = LocalControlPlaneFileSource([str(path) for path in paths])
     settings = ControlPlaneFilesSection(required=required, allow_unencrypted=allow_unencrypted)
-    return take(env, companions=CompanionRequest([source], settings))
+    return take(env, control_plane_files=ControlPlaneFileRequest([source], settings))
 
 
 def take(
-    env: FakeEnvironment, *, companions: CompanionRequest | None, key_files: KeyFiles | None = None
+    env: FakeEnvironment, *, control_plane_files: ControlPlaneFileRequest | None, key_files: KeyFiles | None = None
 ) -> SnapshotOutcome:
     request = TakeSnapshotRequest(reason="on-demand", taken_by="test")
-    return take_snapshot(request, dependencies=replace(env.ports, companions=companions, key_files=key_files))
+    return take_snapshot(
+        request, dependencies=replace(env.ports, control_plane_files=control_plane_files, key_files=key_files)
+    )
 
 
-def test_companion_files_are_encrypted_extracted_and_deleted_with_the_snapshot(env: FakeEnvironment, pki: Path) -> None:
+def test_control_plane_files_are_encrypted_extracted_and_deleted_with_the_snapshot(
+    env: FakeEnvironment, pki: Path
+) -> None:
     """The manifest lists only their names. Extracted files are private and never overwrite existing files."""
-    snapshot = take_with_companions(env, pki).snapshot
-    facts = snapshot.manifest.companions
+    snapshot = take_with_control_plane_files(env, pki).snapshot
+    facts = snapshot.manifest.control_plane_files
 
-    files = read_companions(env.archive, snapshot.id, facts, decoder=env.decoder)
-    written = extract_companions(files, env.directory / "out", sink=AtomicFileSink())
+    files = read_control_plane_files(env.archive, snapshot.id, facts, decoder=env.decoder)
+    written = extract_control_plane_files(files, env.directory / "out", sink=AtomicFileSink())
 
     assert [entry.name for entry in facts.files] == [f"local{pki}/ca.crt", f"local{pki}/ca.key"]
     assert not any(PRIVATE_KEY in env.store.body(key) for key in env.store.keys)
     assert [path.read_bytes() for path in written] == [b"public", PRIVATE_KEY]
     assert {stat.S_IMODE(path.stat().st_mode) for path in written} == {0o600}
     with pytest.raises(UsageError):
-        extract_companions(files, pki, sink=AtomicFileSink())
+        extract_control_plane_files(files, pki, sink=AtomicFileSink())
     with pytest.raises(IdentityMissing):
-        read_companions(env.archive, snapshot.id, facts, decoder=FakeDecoder())
+        read_control_plane_files(env.archive, snapshot.id, facts, decoder=FakeDecoder())
     delete_objects(env.archive, build_removal_record(snapshot, at=env.clock.now(), by="alice", reason=""))
     assert env.has_no_leftovers
 
@@ -85,48 +94,53 @@ def test_missing_file_is_a_warning_unless_it_is_required(env: FakeEnvironment, p
     Without an optional file, the database is still useful.
     """
     with pytest.raises(FileUnreadable, match="required"):
-        take_with_companions(env, pki / "gone", required=True)
+        take_with_control_plane_files(env, pki / "gone", required=True)
     assert env.catalog.snapshots == ()
     assert env.cluster.calls == []
 
-    outcome = take_with_companions(env, pki / "ca.key", pki / "gone")
+    outcome = take_with_control_plane_files(env, pki / "ca.key", pki / "gone")
 
-    assert [file.name for file in outcome.snapshot.manifest.companions.missing] == [f"local{pki}/gone"]
+    assert [file.name for file in outcome.snapshot.manifest.control_plane_files.missing] == [f"local{pki}/gone"]
     assert any("gone" in warning for warning in outcome.warnings)
 
 
-def test_storing_companion_files_unencrypted_must_be_allowed_explicitly(env: FakeEnvironment, pki: Path) -> None:
+def test_storing_control_plane_files_unencrypted_must_be_allowed_explicitly(env: FakeEnvironment, pki: Path) -> None:
     """Anyone who can read the store would get the cluster's private keys."""
     env.encoder = FakeEncoder(recipients=())
 
     with pytest.raises(ConfigError, match="stored unencrypted"):
-        take_with_companions(env, pki)
-    assert take_with_companions(env, pki, allow_unencrypted=True).snapshot.manifest.companions is not None
+        take_with_control_plane_files(env, pki)
+    assert (
+        take_with_control_plane_files(env, pki, allow_unencrypted=True).snapshot.manifest.control_plane_files
+        is not None
+    )
 
 
-def test_failed_companion_upload_leaves_no_objects(env: FakeEnvironment, pki: Path) -> None:
+def test_failed_control_plane_file_upload_leaves_no_objects(env: FakeEnvironment, pki: Path) -> None:
     """Data without a manifest would be unusable, and would remain until the next cleanup."""
     env.store.fail("put", StoreFull("quota exceeded", subject="s3://bucket"), times=2)
 
     with pytest.raises(StoreFull):
-        take_with_companions(env, pki)
+        take_with_control_plane_files(env, pki)
 
     assert list(env.store.list(env.layout.snapshots)) == []
 
 
-def test_modified_companion_files_are_rejected_but_the_database_stays_usable(env: FakeEnvironment, pki: Path) -> None:
-    snapshot = take_with_companions(env, pki).snapshot
-    facts = snapshot.manifest.companions
-    key = env.layout.companions(snapshot.id)
+def test_modified_control_plane_files_are_rejected_but_the_database_stays_usable(
+    env: FakeEnvironment, pki: Path
+) -> None:
+    snapshot = take_with_control_plane_files(env, pki).snapshot
+    facts = snapshot.manifest.control_plane_files
+    key = env.layout.control_plane_files(snapshot.id)
     env.store.add_object(key, env.store.body(key)[:-1] + b"x")
 
-    check = check_companions(env.archive, snapshot.id, facts)
+    check = check_control_plane_files(env.archive, snapshot.id, facts)
     with pytest.raises(SnapshotDamaged):
-        read_companions(env.archive, snapshot.id, facts, decoder=env.decoder)
+        read_control_plane_files(env.archive, snapshot.id, facts, decoder=env.decoder)
 
     assert check.result is VerificationResult.FAILED
     verified = env.verify(snapshot)
-    assert verified.has_damaged_companions
+    assert verified.has_damaged_control_plane_files
     assert not verified.is_damaged
 
 
@@ -135,14 +149,14 @@ NEW_KEY = bytes(32)
 
 
 class FakeKeyFileSource:
-    """A CompanionSource that provides an EncryptionConfiguration for each node."""
+    """A ControlPlaneFileSource that provides an EncryptionConfiguration for each node."""
 
     def __init__(self, configs: dict[str, bytes]) -> None:
         self._files = tuple(
-            CompanionFile(f"{node}/etc/kubernetes/enc/enc.yaml", 0o600, body) for node, body in configs.items()
+            ControlPlaneFile(f"{node}/etc/kubernetes/enc/enc.yaml", 0o600, body) for node, body in configs.items()
         )
 
-    def gather(self, *, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
+    def gather(self, *, limits: ControlPlaneFileLimits, cancellation: Cancellation) -> GatheredFiles:
         return GatheredFiles(self._files)
 
 
@@ -157,9 +171,9 @@ def take_with_key_files(
     env: FakeEnvironment, configs: dict[str, bytes] | None = None, *, local_file: Path | None = None
 ) -> SnapshotOutcome:
     """Take a snapshot. `configs` maps node names to control-plane files. `local_file` is tested but not stored."""
-    key_files = KeyFiles(read_keys, LocalCompanionSource([str(local_file)]) if local_file else None)
-    companions = CompanionRequest([FakeKeyFileSource(configs)]) if configs else None
-    return take(env, companions=companions, key_files=key_files)
+    key_files = KeyFiles(read_keys, LocalControlPlaneFileSource([str(local_file)]) if local_file else None)
+    control_plane_files = ControlPlaneFileRequest([FakeKeyFileSource(configs)]) if configs else None
+    return take(env, control_plane_files=control_plane_files, key_files=key_files)
 
 
 def decryption_counts(outcome: SnapshotOutcome) -> dict[str, tuple[int, int]]:
@@ -242,7 +256,9 @@ def test_deleted_and_rewritten_secrets_need_no_key(env: FakeEnvironment) -> None
     assert decryption_counts(outcome) == {"cp1": (1, 1)}
 
 
-def test_key_file_that_is_not_a_companion_is_tested_but_not_stored(env: FakeEnvironment, tmp_path: Path) -> None:
+def test_key_file_that_is_not_a_control_plane_file_is_tested_but_not_stored(
+    env: FakeEnvironment, tmp_path: Path
+) -> None:
     """An unreadable file counts as a failure, because a recovery could not use it either."""
     put_secrets(env, encrypt_value("aescbc", OLD_KEY))
     file = tmp_path / "keys"
@@ -252,14 +268,14 @@ def test_key_file_that_is_not_a_companion_is_tested_but_not_stored(env: FakeEnvi
     missing = take_with_key_files(env, local_file=tmp_path / "missing")
 
     assert decryption_counts(outcome) == {"local": (1, 1)}
-    assert outcome.snapshot.manifest.companions is None
+    assert outcome.snapshot.manifest.control_plane_files is None
     assert decryption_counts(missing) == {"local": (0, 1)}
 
 
 def test_verification_tests_stored_key_files_if_it_can_decrypt_them(env: FakeEnvironment) -> None:
     """Without the identity, verification reports the results in the manifest. This manifest has none."""
     put_secrets(env, encrypt_value("aescbc", OLD_KEY))
-    untested = take(env, companions=CompanionRequest([FakeKeyFileSource({"cp1": NEW_CONFIG})])).snapshot
+    untested = take(env, control_plane_files=ControlPlaneFileRequest([FakeKeyFileSource({"cp1": NEW_CONFIG})])).snapshot
 
     def verify_key_files(decoder: FakeDecoder) -> tuple[KeyFileTrial, ...]:
         ports = replace(env.ports, decoder=decoder, key_files=KeyFiles(read_keys))

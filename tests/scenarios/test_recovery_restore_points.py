@@ -122,7 +122,7 @@ def propose_restore(
     load_decoder: Callable[[], Decoder] | None = None,
 ) -> Candidate:
     _, candidates = propose(recovery, options, load_decoder=load_decoder)
-    return next(candidate for candidate in candidates if candidate.way is RecoveryMethod.RESTORE)
+    return next(candidate for candidate in candidates if candidate.method is RecoveryMethod.RESTORE)
 
 
 def make_plan(recovery: RecoveryHarness, options: PlanOptions = DEFAULT_OPTIONS) -> Plan:
@@ -171,7 +171,7 @@ def test_snapshot_restore_bumps_the_revision_past_the_end_of_the_log(
     plan = make_plan(recovery, PlanOptions(selector=parse_selector(str(recovery.snapshot.id))))
 
     build = next(step for step in plan.steps if isinstance(step, BuildData))
-    assert fetch_step(plan).moment is None
+    assert fetch_step(plan).restore_point is None
     assert recovery.snapshot.manifest.database.revision + build.bump_revision > history.last_revision
 
 
@@ -198,7 +198,7 @@ def test_damaged_log_is_reported_and_used_up_to_the_damage(recovery: RecoveryHar
 
     restore = propose_restore(recovery)
 
-    assert restore.moment.revision == history.last_revision - 1
+    assert restore.restore_point.revision == history.last_revision - 1
     assert any("is readable only up to" in reason for reason in restore.reasons)
     assert "at least 1 revision" in restore.loss.text
 
@@ -210,7 +210,7 @@ def test_falls_back_to_the_snapshot_if_the_log_cannot_be_decrypted(recovery: Rec
     restore = propose_restore(recovery, load_decoder=load_missing_key)
 
     assert restore.is_possible
-    assert restore.moment is None
+    assert restore.restore_point is None
     assert any("no key is available" in reason for reason in restore.reasons)
     lost_revisions = history.last_revision - recovery.snapshot.manifest.database.revision
     assert f"at least {lost_revisions} revisions" in restore.loss.text
@@ -222,9 +222,9 @@ def test_recommends_the_log_over_a_survivor_with_older_data(recovery: RecoveryHa
 
     _, candidates = propose(recovery)
 
-    assert candidates[0].way is RecoveryMethod.RESTORE
+    assert candidates[0].method is RecoveryMethod.RESTORE
     assert candidates[0].is_recommended
-    rebuild = next(candidate for candidate in candidates if candidate.way is RecoveryMethod.REBUILD)
+    rebuild = next(candidate for candidate in candidates if candidate.method is RecoveryMethod.REBUILD)
     assert "at least 2 revisions" in rebuild.loss.text
 
 
@@ -238,7 +238,7 @@ def test_recorded_idle_time_after_the_snapshot_does_not_count_as_loss(
     restore = propose_restore(recovery)
 
     assert restore.target == str(recovery.snapshot.id)
-    assert restore.moment is None
+    assert restore.restore_point is None
     assert f"any writes between {idle_until:%Y-%m-%d %H:%M:%S}" in restore.loss.text
 
 
@@ -254,8 +254,8 @@ def test_rolls_back_a_healthy_cluster_only_with_the_roll_back_option(
     assert (
         unconfirmed.command == f"etcd-dr recover plan --at {history.time_at(20):%Y-%m-%dT%H:%M:%SZ} --allow-data-loss"
     )
-    assert plan.chosen.moment.revision == history.after_first_write.revision
-    assert fetch_step(plan).moment == plan.chosen.moment
+    assert plan.chosen.restore_point.revision == history.after_first_write.revision
+    assert fetch_step(plan).restore_point == plan.chosen.restore_point
     kinds = [step.kind for step in plan.steps]
     assert kinds.index("take-snapshot") < kinds.index("fence-writers")
     assert next(step for step in plan.steps if isinstance(step, TakeSnapshot)).cluster_id == "cdf818194e3a8c32"
@@ -291,7 +291,7 @@ def test_time_after_the_log_selects_its_end_unless_it_is_in_the_future(
 ) -> None:
     restore = propose_restore(recovery, history.options_at(45))
 
-    assert restore.moment.revision == history.last_revision
+    assert restore.restore_point.revision == history.last_revision
     assert any(re.search(r"Using \S+, which is 5", reason) for reason in restore.reasons)
     with pytest.raises(UsageError, match="in the future"):
         propose_restore(recovery, history.options_at(3600))

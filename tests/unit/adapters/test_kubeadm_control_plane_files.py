@@ -11,7 +11,7 @@ from builders.kubeadm_files import API_SERVER, MANIFESTS, PKI, api_server, kubea
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.kubeadm.file_collection import LocalKubeadmSource
 from etcd_dr.domain.kubeadm.reprovision_files import KUBEADM_MANIFESTS
-from etcd_dr.domain.snapshots.companions import CompanionLimits
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFileLimits
 from etcd_dr.domain.snapshots.file_coverage import IDENTITY_FILES
 from etcd_dr.ports.files import GatheredFiles
 
@@ -24,7 +24,9 @@ def gather(root: Path, files: Mapping[str, bytes], *, max_files: int = 1000) -> 
         file = root / path.lstrip("/")
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_bytes(body)
-    return LocalKubeadmSource(root).gather(limits=CompanionLimits(files=max_files), cancellation=CancellationSwitch())
+    return LocalKubeadmSource(root).gather(
+        limits=ControlPlaneFileLimits(files=max_files), cancellation=CancellationSwitch()
+    )
 
 
 def paths(gathered: GatheredFiles) -> set[str]:
@@ -88,7 +90,7 @@ def test_a_pod_collects_the_same_files_from_its_mounts(tmp_path: Path, monkeypat
     (tmp_path / "etc/balancer/loop").symlink_to("loop")
     monkeypatch.setenv("NODE_FILES_ROOT", str(tmp_path))
 
-    in_pod = LocalKubeadmSource().gather(limits=CompanionLimits(), cancellation=CancellationSwitch())
+    in_pod = LocalKubeadmSource().gather(limits=ControlPlaneFileLimits(), cancellation=CancellationSwitch())
 
     assert set(in_pod.files) >= set(on_node.files)
     assert "local/etc/balancer/loop" in [file.name for file in in_pod.missing]

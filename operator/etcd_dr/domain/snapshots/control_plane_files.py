@@ -1,11 +1,11 @@
-"""Control-plane files, or companions, are the files that a recovery needs in addition to the database.
+"""Control-plane files are the files that a recovery needs in addition to the database.
 
 They are stored in one tar archive, with names of the form `<origin>/<path>`. The origin is a node name, or `local` for
 the machine that ran the command. Only regular files and their permission bits are preserved. The manifest lists the
 files, but never includes their content.
 
 Even encrypted archives are untrusted, because anyone who knows the public key can create one. The entire archive is
-rejected if it exceeds the limits in `CompanionLimits` or contains an invalid name, a duplicate name or anything other
+rejected if it exceeds the limits in `ControlPlaneFileLimits` or contains an invalid name, a duplicate name or anything other
 than a regular file.
 """
 
@@ -17,7 +17,7 @@ import tarfile
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 
-from etcd_dr.domain.snapshots.manifest import CompanionEntry, CompanionsFacts
+from etcd_dr.domain.snapshots.manifest import ControlPlaneFileEntry, ControlPlaneFilesFacts
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import SnapshotDamaged
 from etcd_dr.hints import ShellCommand, hint
@@ -28,7 +28,7 @@ _MAX_NAME_LENGTH = 1000
 
 
 @dataclass(frozen=True, slots=True)
-class CompanionFile:
+class ControlPlaneFile:
     """A control-plane file and its content. `body` can contain secrets and must not be logged."""
 
     name: str
@@ -36,22 +36,22 @@ class CompanionFile:
     body: bytes
 
     def __repr__(self) -> str:
-        return f"CompanionFile({self.name!r}, {len(self.body)} bytes)"
+        return f"ControlPlaneFile({self.name!r}, {len(self.body)} bytes)"
 
     @property
-    def entry(self) -> CompanionEntry:
-        return CompanionEntry(name=self.name, size_bytes=len(self.body), mode=self.mode)
+    def entry(self) -> ControlPlaneFileEntry:
+        return ControlPlaneFileEntry(name=self.name, size_bytes=len(self.body), mode=self.mode)
 
 
 @dataclass(frozen=True, slots=True)
-class CompanionLimits:
+class ControlPlaneFileLimits:
     """Limits on control-plane files, which prevent an entire disk from being uploaded if a path is misconfigured."""
 
     total_bytes: int = 16 << 20
     files: int = 1000
 
 
-def companion_name(origin: str, path: str) -> str:
+def control_plane_file_name(origin: str, path: str) -> str:
     name = f"{origin}/{path.removeprefix('/')}"
     parse_name(name)
     return name
@@ -75,12 +75,14 @@ def permission_bits(mode: int) -> int:
     return mode & 0o777
 
 
-def find_companion(files: Iterable[CompanionFile], *, node: str, path: str) -> CompanionFile | None:
+def find_control_plane_file(files: Iterable[ControlPlaneFile], *, node: str, path: str) -> ControlPlaneFile | None:
     by_name = {file.name: file for file in files}
     return by_name.get(f"{node}{path}") or by_name.get(f"{LOCAL}{path}")
 
 
-def missing_companions(facts: CompanionsFacts | None, *, node: str, has_file: Callable[[str], bool]) -> tuple[str, ...]:
+def missing_files(
+    facts: ControlPlaneFilesFacts | None, *, node: str, has_file: Callable[[str], bool]
+) -> tuple[str, ...]:
     if facts is None:
         return ()
     paths = []
@@ -94,7 +96,7 @@ def missing_companions(facts: CompanionsFacts | None, *, node: str, has_file: Ca
     return tuple(sorted(paths))
 
 
-def pack(files: Iterable[CompanionFile]) -> bytes:
+def pack(files: Iterable[ControlPlaneFile]) -> bytes:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w", format=tarfile.PAX_FORMAT) as archive:
         for file in sorted(files, key=lambda file: file.name):
@@ -105,8 +107,8 @@ def pack(files: Iterable[CompanionFile]) -> bytes:
     return buffer.getvalue()
 
 
-def unpack(body: bytes, *, subject: str, limits: CompanionLimits) -> tuple[CompanionFile, ...]:
-    files: dict[str, CompanionFile] = {}
+def unpack(body: bytes, *, subject: str, limits: ControlPlaneFileLimits) -> tuple[ControlPlaneFile, ...]:
+    files: dict[str, ControlPlaneFile] = {}
     try:
         with tarfile.open(fileobj=io.BytesIO(body), mode="r:") as archive:
             for header in archive:
@@ -136,8 +138,12 @@ def _check_end(body: bytes, offset: int) -> None:
 
 
 def _read_entry(
-    archive: tarfile.TarFile, header: tarfile.TarInfo, *, previous_names: Collection[str], limits: CompanionLimits
-) -> CompanionFile:
+    archive: tarfile.TarFile,
+    header: tarfile.TarInfo,
+    *,
+    previous_names: Collection[str],
+    limits: ControlPlaneFileLimits,
+) -> ControlPlaneFile:
     parse_name(header.name)
     if header.name in previous_names:
         raise ValueError(f"duplicate file {header.name!r}")
@@ -149,4 +155,4 @@ def _read_entry(
     body = content.read() if content is not None else b""
     if len(body) != header.size:
         raise ValueError(f"{header.name!r} is truncated")
-    return CompanionFile(header.name, permission_bits(header.mode), body)
+    return ControlPlaneFile(header.name, permission_bits(header.mode), body)

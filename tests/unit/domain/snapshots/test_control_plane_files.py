@@ -13,12 +13,12 @@ from builders.readiness import readiness_facts
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.findings.evaluation import evaluate_readiness
 from etcd_dr.domain.readiness.verdict import ReadinessVerdict
-from etcd_dr.domain.snapshots.companions import (
-    CompanionFile,
-    CompanionLimits,
-    companion_name,
-    find_companion,
-    missing_companions,
+from etcd_dr.domain.snapshots.control_plane_files import (
+    ControlPlaneFile,
+    ControlPlaneFileLimits,
+    control_plane_file_name,
+    find_control_plane_file,
+    missing_files,
     pack,
     parse_name,
     unpack,
@@ -34,19 +34,19 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import SnapshotDamaged
 from fakes.catalog import (
     catalog_of,
-    companions_facts,
+    control_plane_files_facts,
     snapshot,
     utc_time,
     with_manifest,
 )
 
-LIMITS = CompanionLimits()
-CA = CompanionFile("m1/etc/kubernetes/pki/ca.key", 0o600, b"secret")
-CRT = CompanionFile("local/etc/kubernetes/pki/ca.crt", 0o644, b"public")
+LIMITS = ControlPlaneFileLimits()
+CA = ControlPlaneFile("m1/etc/kubernetes/pki/ca.key", 0o600, b"secret")
+CRT = ControlPlaneFile("local/etc/kubernetes/pki/ca.crt", 0o644, b"public")
 
 
 def test_name_is_origin_and_path() -> None:
-    assert companion_name("m1", "/etc/a") == "m1/etc/a"
+    assert control_plane_file_name("m1", "/etc/a") == "m1/etc/a"
     assert parse_name("m1/etc/a") == ("m1", "/etc/a")
 
 
@@ -67,7 +67,7 @@ def test_rejects_an_unsafe_name(name: str) -> None:
     st.lists(st.tuples(st.from_regex(r"[a-z]{1,8}/[a-z]{1,30}", fullmatch=True), st.binary(max_size=2000)), max_size=9)
 )
 def test_archive_round_trips_and_is_deterministic(pairs: list[tuple[str, bytes]]) -> None:
-    files = tuple(CompanionFile(name, 0o600, body) for name, body in sorted(dict(pairs).items()))
+    files = tuple(ControlPlaneFile(name, 0o600, body) for name, body in sorted(dict(pairs).items()))
 
     assert unpack(pack(files), subject="x", limits=LIMITS) == files
     assert pack(reversed(files)) == pack(files)
@@ -119,24 +119,24 @@ def test_corrupt_archive_raises_snapshot_damaged_or_has_valid_names(noise: bytes
 
 def test_rejects_too_many_files() -> None:
     with pytest.raises(SnapshotDamaged, match="more than 1"):
-        unpack(pack([CA, CRT]), subject="x", limits=CompanionLimits(files=1))
+        unpack(pack([CA, CRT]), subject="x", limits=ControlPlaneFileLimits(files=1))
 
 
-def test_missing_companions_ignores_other_nodes_and_unsafe_names() -> None:
-    saved = companions_facts("m1/etc/a", "m1/etc/b", "m2/etc/c", "local/etc/d", "m1/../etc/shadow")
+def test_missing_control_plane_files_ignores_other_nodes_and_unsafe_names() -> None:
+    saved = control_plane_files_facts("m1/etc/a", "m1/etc/b", "m2/etc/c", "local/etc/d", "m1/../etc/shadow")
 
-    assert missing_companions(saved, node="m1", has_file={"/etc/a"}.__contains__) == ("/etc/b",)
-    assert missing_companions(None, node="m1", has_file={"/etc/a"}.__contains__) == ()
+    assert missing_files(saved, node="m1", has_file={"/etc/a"}.__contains__) == ("/etc/b",)
+    assert missing_files(None, node="m1", has_file={"/etc/a"}.__contains__) == ()
 
 
 def test_prefers_the_file_of_the_node_to_the_local_file() -> None:
     """A node must never get another node's certificates."""
-    own = CompanionFile("m1/etc/x", 0o600, b"own")
-    common = CompanionFile("local/etc/x", 0o600, b"common")
+    own = ControlPlaneFile("m1/etc/x", 0o600, b"own")
+    common = ControlPlaneFile("local/etc/x", 0o600, b"common")
 
-    assert find_companion([common, own], node="m1", path="/etc/x") == own
-    assert find_companion([common, own], node="m2", path="/etc/x") == common
-    assert find_companion([own], node="m2", path="/etc/x") is None
+    assert find_control_plane_file([common, own], node="m1", path="/etc/x") == own
+    assert find_control_plane_file([common, own], node="m2", path="/etc/x") == common
+    assert find_control_plane_file([own], node="m2", path="/etc/x") is None
 
 
 def test_traceback_prints_no_private_key() -> None:
@@ -175,7 +175,7 @@ def test_evaluates_the_key_file_of_every_node(trials: list[KeyFileTrial], expect
 
 
 def with_key_file(original: Snapshot, *, opened: int) -> Snapshot:
-    return with_manifest(original, companions=companions_facts(CP1), key_files=(trial(CP1, opened),))
+    return with_manifest(original, control_plane_files=control_plane_files_facts(CP1), key_files=(trial(CP1, opened),))
 
 
 def test_suggests_pinning_an_older_snapshot_with_a_working_key_file() -> None:
@@ -214,12 +214,12 @@ def test_wrong_key_file_lowers_the_readiness_verdict() -> None:
 )
 def test_recognizes_a_key_file_by_content_or_name(name: str, body: bytes, expected: bool) -> None:
     """The name identifies a key file whose content was overwritten."""
-    assert is_key_file(CompanionFile(name, 0o600, body)) is expected
+    assert is_key_file(ControlPlaneFile(name, 0o600, body)) is expected
 
 
 def test_reads_the_active_key_file_from_the_api_server_manifest() -> None:
     pod = b"    - --encryption-provider-config-automatic-reload=true\n    - --encryption-provider-config=/etc/enc/a.yaml\n"
-    manifest = CompanionFile("cp2/etc/kubernetes/manifests/kube-apiserver.yaml", 0o600, pod)
+    manifest = ControlPlaneFile("cp2/etc/kubernetes/manifests/kube-apiserver.yaml", 0o600, pod)
 
     assert key_files_in_use([manifest]) == {"cp2/etc/enc/a.yaml"}
 

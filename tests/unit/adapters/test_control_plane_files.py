@@ -7,14 +7,18 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.companions import LocalCompanionSource, NodeCompanionSource, _read_small_files
 from etcd_dr.adapters.context import CancellationSwitch
+from etcd_dr.adapters.control_plane_files import (
+    LocalControlPlaneFileSource,
+    NodeControlPlaneFileSource,
+    _read_small_files,
+)
 from etcd_dr.adapters.nodes.shell import LocalShell
-from etcd_dr.domain.snapshots.companions import CompanionLimits
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFileLimits
 from etcd_dr.errors import Cancelled
-from etcd_dr.ports.files import CompanionSource, GatheredFiles
-from etcd_dr.workflows.companions import find_missing_companions
-from fakes.catalog import companions_facts
+from etcd_dr.ports.files import ControlPlaneFileSource, GatheredFiles
+from etcd_dr.workflows.control_plane_files import find_missing_control_plane_files
+from fakes.catalog import control_plane_files_facts
 from fakes.control_plane import FakeControlPlane
 
 
@@ -29,8 +33,8 @@ def pki(tmp_path: Path) -> Path:
     return directory
 
 
-def gather(source: CompanionSource, **limits: int) -> GatheredFiles:
-    return source.gather(limits=CompanionLimits(**limits), cancellation=CancellationSwitch())
+def gather(source: ControlPlaneFileSource, **limits: int) -> GatheredFiles:
+    return source.gather(limits=ControlPlaneFileLimits(**limits), cancellation=CancellationSwitch())
 
 
 NOT_FOUND = "No such file or directory"
@@ -69,7 +73,7 @@ def test_collects_local_files(
     (pki.parent / "large").write_bytes(bytes(100))
     os.mkfifo(pki.parent / "pipe")
 
-    gathered = gather(LocalCompanionSource([os.path.normpath(pki / path) for path in paths]), **limits)
+    gathered = gather(LocalControlPlaneFileSource([os.path.normpath(pki / path) for path in paths]), **limits)
 
     def relative_name(name: str) -> str:
         return name.removeprefix(f"local{pki.parent}/").removeprefix("pki/")
@@ -88,7 +92,7 @@ def test_gathering_can_be_canceled(pki: Path) -> None:
     switch.cancel("SIGTERM")
 
     with pytest.raises(Cancelled):
-        LocalCompanionSource([str(pki)]).gather(limits=CompanionLimits(), cancellation=switch)
+        LocalControlPlaneFileSource([str(pki)]).gather(limits=ControlPlaneFileLimits(), cancellation=switch)
 
 
 CA_KEY = "/etc/kubernetes/pki/ca.key"
@@ -106,7 +110,7 @@ def plane_with_files() -> FakeControlPlane:
 def test_prefixes_files_with_the_node_name_and_reports_inaccessible_nodes() -> None:
     """A required file that does not exist is reported as missing. An optional file is not."""
     plane = plane_with_files()
-    source = NodeCompanionSource(
+    source = NodeControlPlaneFileSource(
         lambda: plane, paths=[ENCRYPTION_CONFIG], optional=[CA_KEY, "/etc/kubernetes/super-admin.conf"]
     )
 
@@ -139,14 +143,14 @@ def test_reads_small_files_in_one_round_trip_and_the_others_separately(tmp_path:
 
 def test_finds_the_files_that_a_replaced_node_is_missing() -> None:
     """A node that denies access is omitted, because its files cannot be checked."""
-    facts = companions_facts(f"cp1{ENCRYPTION_CONFIG}", f"cp1{CA_KEY}", f"cp2{CA_KEY}")
+    facts = control_plane_files_facts(f"cp1{ENCRYPTION_CONFIG}", f"cp1{CA_KEY}", f"cp2{CA_KEY}")
     fresh = FakeControlPlane.of("cp1", "cp2")
     fresh.node("cp1").put_file(CA_KEY, b"another", mode=0o600, deadline=1.0)
 
-    missing = find_missing_companions(fresh, facts, deadline=1.0)
+    missing = find_missing_control_plane_files(fresh, facts, deadline=1.0)
     fresh.node("cp2").deny()
-    denied = find_missing_companions(fresh, facts, deadline=1.0)
+    denied = find_missing_control_plane_files(fresh, facts, deadline=1.0)
 
     assert missing == {"cp1": (ENCRYPTION_CONFIG,), "cp2": (CA_KEY,)}
     assert denied == {"cp1": (ENCRYPTION_CONFIG,)}
-    assert find_missing_companions(fresh, None, deadline=1.0) == {}
+    assert find_missing_control_plane_files(fresh, None, deadline=1.0) == {}
