@@ -39,9 +39,7 @@ from etcd_dr.errors import (
     VerificationFailed,
 )
 from etcd_dr.workflows.recovery.execution import PlatformAccess
-from etcd_dr.workflows.talos import data_backup as talos_backup
-from etcd_dr.workflows.talos import joining as talos_joining
-from etcd_dr.workflows.talos import member_steps
+from etcd_dr.workflows.talos import data_backup, joining, member_steps
 from etcd_dr.workflows.talos import node_steps as talos_steps
 from fakes.talos import FakeTalosNode
 from scenarios.talos_runner import CP1_ADDRESS, CP2_ADDRESS, CP3_ADDRESS, TalosRunner
@@ -413,7 +411,7 @@ def wait_for_cp2(runner: TalosRunner) -> StepFacts:
     step = TalosAwaitMembers(
         via=CP1_ADDRESS, nodes=(CP2_ADDRESS,), may_be_absent=("a2",), deadline_seconds=3600, **STEP_FIELDS
     )
-    return runner.execute(talos_joining.await_voters, step)
+    return runner.execute(joining.await_voters, step)
 
 
 def wait_expecting_stuck_learner(runner: TalosRunner) -> EtcdDrError:
@@ -530,7 +528,7 @@ def test_node_that_stops_joining_is_rebooted_only_once(runner: TalosRunner, stat
     runner.call_later(40, lambda: runner.cp3.stop_etcd("Failed", "after the reboot"))
 
     with raises_exactly(NodeFault, "after the reboot"):
-        runner.execute(talos_joining.await_members, step)
+        runner.execute(joining.await_members, step)
 
     assert [node.calls.count("Reboot") for node in runner.nodes] == [0, 1, 1]
 
@@ -540,7 +538,7 @@ def test_copy_continues_after_the_node_was_unreachable_for_a_while(runner: Talos
         runner.cp1.fail(call, MemberUnreachable("connection reset"))
     runner.call_later(45, runner.cp1.failures.clear)
 
-    facts = runner.execute(talos_backup.copy_data, TalosCopyData(node=CP1_ADDRESS, **STEP_FIELDS))
+    facts = runner.execute(data_backup.copy_data, TalosCopyData(node=CP1_ADDRESS, **STEP_FIELDS))
 
     assert facts["database_is_whole"]
 
@@ -672,7 +670,7 @@ def test_safety_copy_omits_only_the_preallocated_wal_file(runner: TalosRunner) -
     runner.cp1.files |= {f"{wal}/{name}": [bytes(64)] for name in names}
 
     with runner.execution() as execution:
-        facts = talos_backup.copy_data(TalosCopyData(node=CP1_ADDRESS, **STEP_FIELDS), execution)
+        facts = data_backup.copy_data(TalosCopyData(node=CP1_ADDRESS, **STEP_FIELDS), execution)
         copied = execution.workspace.names(execution.workspace.path("copies", CP1_ADDRESS, "wal"))
 
     assert facts["files"] == 3

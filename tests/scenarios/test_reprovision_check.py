@@ -25,7 +25,7 @@ from builders.kubeadm_files import (
 from builders.upgrade import NEW, OLD, cluster_objects
 from etcd_dr.adapters.kubernetes.encryption import read_keys
 from etcd_dr.config.target import Target
-from etcd_dr.domain.kubeadm import machine_requirements as machine_checks
+from etcd_dr.domain.kubeadm import machine_requirements
 from etcd_dr.domain.kubeadm.reprovision_files import select_reprovision_files
 from etcd_dr.domain.kubeadm.settings import KubeadmSettings
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
@@ -284,9 +284,9 @@ def restore_accepts(config_maps: Mapping[str, Mapping[str, str]], *, etcd_versio
     step = CheckMachines(id="03-check-machines", phase=0, machines=(machine,), lost=(), kept=(), **texts)
     try:
         settings = KubeadmSettings.parse(config_maps)
-        machine_checks.check_settings(step, settings, select_reprovision_files(as_control_plane_files(NODE)))
-        machine_checks.check_names(step, ())
-        machine_checks.choose_endpoint(step, settings, port=6443)
+        machine_requirements.check_settings(step, settings, select_reprovision_files(as_control_plane_files(NODE)))
+        machine_requirements.check_names(step, ())
+        machine_requirements.choose_endpoint(step, settings, port=6443)
     except RecoveryError:
         return False
     return True

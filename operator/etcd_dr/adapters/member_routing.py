@@ -11,7 +11,7 @@ from dataclasses import replace
 from etcd_dr.adapters.connections import Endpoint, TunneledEtcd, parse_endpoint
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.cluster import Member
-from etcd_dr.domain.platforms import load_implementation
+from etcd_dr.domain.platforms import PlatformInterface
 
 ListMembers = Callable[[str], Sequence[Member]]
 """Returns the member list that an endpoint reports, or an empty list if the endpoint does not respond."""
@@ -46,8 +46,10 @@ class MemberRoutes:
         """Raise ConfigError or MemberNotAsked if the settings refer to a cluster by a name that cannot be found."""
 
 
-class MemberRouter:
+class MemberRouter(PlatformInterface):
     """Finds the routes to the members on one platform."""
+
+    implemented_in = "adapters.{platform}.members"
 
     def find_routes(self, section: EtcdSection) -> MemberRoutes:
         """Return the routes. Every connection calls this method, so discovered routes must be cached."""
@@ -56,7 +58,7 @@ class MemberRouter:
 
 def member_routes(section: EtcdSection) -> MemberRoutes:
     """Return the routes to the members. The first call for a cluster may wait for the platform's API."""
-    router = load_implementation(section.discovery_platform, "members", MemberRouter, layer="adapters")
+    router = MemberRouter.for_platform(section.discovery_platform)
     return router.find_routes(section)
 
 

@@ -75,7 +75,7 @@ class Command(click.Command):
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
         return [*GLOBAL_PARAMETERS, *super().get_params(ctx)]
 
-    def get_help_option_names(self, ctx: click.Context) -> list[str]:  # noqa: ARG002 - click's signature
+    def get_help_option_names(self, ctx: click.Context) -> list[str]:
         # click caches the help option for each command, so its names must not depend on the context.
         return ["-h", "--help"]
 
@@ -159,10 +159,10 @@ class Group(Command, click.Group):
         self.subcommands = subcommands_of(name)
         self.sections = sections or {"Commands": list(self.subcommands)}
 
-    def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002 - click's signature
+    def list_commands(self, ctx: click.Context) -> list[str]:
         return [name for names in self.sections.values() for name in names]
 
-    def get_command(self, ctx: click.Context, cmd_name: str) -> Command | None:  # noqa: ARG002 - click's signature
+    def get_command(self, ctx: click.Context, cmd_name: str) -> Command | None:
         return load_command(f"{self.name} {cmd_name}".lstrip()) if cmd_name in self.subcommands else None
 
     def resolve_command(
@@ -193,7 +193,7 @@ class Group(Command, click.Group):
         commands = [CompletionItem(name, help=self.subcommands[name].summary) for name in names]
         return [*commands, *click.Command.shell_complete(self, ctx, incomplete)]
 
-    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002 - click's signature
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         width = max(map(len, self.subcommands))
         for heading, names in self.sections.items():
             with formatter.section(heading):

@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from etcd_dr.cli.invocation import Invocation
-from etcd_dr.cli.platforms import load_cli
 from etcd_dr.config.target import Target
-from etcd_dr.domain.platforms import PLATFORM_PACKAGES
+from etcd_dr.domain.platforms import PLATFORM_PACKAGES, PlatformInterface
 from etcd_dr.errors import ConfigError
 
 
-class DefaultCluster:
+class DefaultCluster(PlatformInterface):
     """A platform whose client has a default configuration implements this class in its `default_cluster` module."""
+
+    implemented_in = "cli.{platform}.default_cluster"
 
     def find_members(self, invocation: Invocation, target: Target) -> Target | None:
         """Select the default cluster for the rest of the command, or return None if it does not fit the target."""
@@ -58,4 +59,4 @@ def require_default_nodes(invocation: Invocation, target: Target) -> Target:
 
 
 def _default_clusters() -> Iterator[DefaultCluster]:
-    return (load_cli(platform, "default_cluster", DefaultCluster) for platform in PLATFORM_PACKAGES)
+    return (DefaultCluster.for_platform(platform) for platform in PLATFORM_PACKAGES)

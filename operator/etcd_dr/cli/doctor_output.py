@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from etcd_dr.cli.output import Cell, Table, table
-from etcd_dr.cli.platforms import load_cli
 from etcd_dr.documents.common import FindingDocument
 from etcd_dr.documents.doctor import DoctorDocument, HostNodeDocument
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.doctor import DoctorReport
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.text import format_size
 from etcd_dr.errors import Failure
 
 
-class DoctorOutput:
+class DoctorOutput(PlatformInterface):
     """The output of `doctor` that depends on the platform. By default, the nodes were inspected through a shell."""
+
+    implemented_in = "cli.{platform}.doctor"
 
     def node_table(self, report: DoctorReport) -> Table:
         observation = report.observation_as(HostsObservation)
@@ -25,10 +27,6 @@ class DoctorOutput:
         observation = report.observation_as(HostsObservation)
         nodes = [HostNodeDocument.of(node, observation.member_of(node)) for node in observation.nodes]
         return DoctorDocument.of(report, nodes, map(FindingDocument.of, report.findings))
-
-
-def load_doctor_output(platform: str) -> DoctorOutput:
-    return load_cli(platform, "doctor", DoctorOutput)
 
 
 def access_problem(failure: Failure | None, *, is_reachable: bool) -> str | None:

@@ -90,7 +90,7 @@ class PositiveDuration(click.ParamType[timedelta]):
     def __init__(self, maximum: timedelta = timedelta.max) -> None:
         self.maximum = maximum
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> timedelta:  # noqa: ARG002 - click's signature
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> timedelta:
         from etcd_dr.config.durations import parse_duration  # This loads pydantic, which quick commands do not need.
 
         flag = param.opts[0] if param is not None else ""

@@ -304,13 +304,13 @@ class StoreTypeSection(Section):
         """Convert another tool's URL to the etcd-dr format, or return an empty string if it is not recognized."""
         return ""
 
-    def url_with_settings(self, url: str, *, include_all: bool) -> str:  # noqa: ARG002 - Used by subclasses.
+    def url_with_settings(self, url: str, *, include_all: bool) -> str:
         """Add the store's connection settings to `url`.
 
         If `include_all` is true, also add all other user-specified settings.
         """
         return url
 
-    def with_max_timeout(self, limit: timedelta) -> Self:  # noqa: ARG002 - Used by subclasses.
+    def with_max_timeout(self, limit: timedelta) -> Self:
         """Return a copy that caps the timeout for listings and small-object requests at `limit`."""
         return self

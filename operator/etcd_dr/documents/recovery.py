@@ -30,7 +30,7 @@ from etcd_dr.domain.recovery.discarded_writes import DiscardedWrites
 from etcd_dr.domain.recovery.histories import DataHistory, list_histories
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock, RecoveryState
 from etcd_dr.domain.recovery.losses import Loss
-from etcd_dr.domain.recovery.planning_rules import planning_rules
+from etcd_dr.domain.recovery.planning_rules import PlanningRules
 from etcd_dr.domain.recovery.report import RecoveryReport
 from etcd_dr.domain.recovery.status import RecoveryStatus, StepStatus
 from etcd_dr.domain.workloads.impact import WorkloadImpact
@@ -205,7 +205,7 @@ class AssessmentDocument(JsonDocument):
             urgent=assessment.urgent_actions,
             owners=[
                 OwningControllerDocument.of(owner)
-                for owner in planning_rules(assessment.platform).find_owners(assessment)
+                for owner in PlanningRules.for_platform(assessment.platform).find_owners(assessment)
             ],
             histories=[DataHistoryDocument.of(history) for history in list_histories(assessment)],
             candidates=[CandidateDocument.of(candidate) for candidate in candidates],

@@ -1,9 +1,4 @@
-"""Maps the platform names in plans and reports to the packages that contain each platform's rules.
-
-Shared code defines an interface as a class with the default behavior. A platform that behaves differently subclasses it
-in a module with an agreed name, such as `domain/talos/advice.py`, and assigns an instance to `IMPLEMENTATION`. The
-modules are imported on first use, because they depend on the shared code that calls them.
-"""
+"""The registry of platforms, and the base class of the interfaces that they implement."""
 
 from __future__ import annotations
 
@@ -11,11 +6,11 @@ from collections.abc import Collection, Mapping
 from functools import cache
 from importlib import import_module
 from importlib.util import find_spec
-from typing import Literal, TypeVar
+from typing import ClassVar, Literal, Self
 
 from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
 
-_InterfaceT = TypeVar("_InterfaceT")
+ConfigurablePlatform = Literal["static-pod", "systemd", "local", "pods"]
 
 PLATFORM_PACKAGES: Mapping[str, str] = {
     "k3s": "k3s",
@@ -26,6 +21,7 @@ PLATFORM_PACKAGES: Mapping[str, str] = {
     "systemd": "systemd",
     "talos": "talos",
 }
+"""The name of each platform's package in every layer, by the platform's name in plans and settings."""
 NODE_FILES_PLATFORM = "static-pod"
 """The platform whose rules apply to the files from a node's file system. Manifests do not record how etcd runs."""
 
@@ -40,27 +36,31 @@ def platform_of_files(paths: Collection[str]) -> str:
     return "talos" if MACHINE_CONFIG_PATH in paths else NODE_FILES_PLATFORM
 
 
-def load_implementation(
-    platform: str, module: str, interface: type[_InterfaceT], *, layer: str = "domain"
-) -> _InterfaceT:
-    """Return the platform's implementation, or the default if the platform is unknown or has no such module."""
-    implementation = _import_implementation(layer, platform, module)
-    if implementation is None:
-        return interface()
-    if not isinstance(implementation, interface):
-        raise TypeError(f"the {module} module of the {platform} platform does not implement {interface.__name__}")
-    return implementation
+class PlatformInterface:
+    """The part of a capability that depends on the platform. Its methods contain the default behavior.
+
+    A platform that behaves differently subclasses the interface in the module that `implemented_in` names, and assigns
+    an instance to `IMPLEMENTATION`. That module is imported on first use, because it depends on the shared code.
+    """
+
+    implemented_in: ClassVar[str]
+    """The name of the module, such as `domain.{platform}.advice`."""
+
+    @classmethod
+    def for_platform(cls, platform: str) -> Self:
+        """Return the platform's implementation, or the default if the platform is unknown or has none."""
+        if platform not in PLATFORM_PACKAGES:
+            return cls()
+        module = f"etcd_dr.{cls.implemented_in.format(platform=PLATFORM_PACKAGES[platform])}"
+        if not _module_exists(module):
+            return cls()
+        implementation = import_module(module).IMPLEMENTATION
+        if not isinstance(implementation, cls):
+            raise TypeError(f"{module} does not implement {cls.__name__}")
+        return implementation
 
 
 @cache
-def _import_implementation(layer: str, platform: str, module: str) -> object | None:
-    if platform not in PLATFORM_PACKAGES:
-        return None
-    package = f"etcd_dr.{layer}.{PLATFORM_PACKAGES[platform]}"
-    if find_spec(package) is None or find_spec(f"{package}.{module}") is None:
-        return None
-    implementation: object = import_module(f"{package}.{module}").IMPLEMENTATION
-    return implementation
-
-
-ConfigurablePlatform = Literal["static-pod", "systemd", "local", "pods"]
+def _module_exists(name: str) -> bool:
+    package = name.rpartition(".")[0]
+    return find_spec(package) is not None and find_spec(name) is not None

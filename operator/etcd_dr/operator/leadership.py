@@ -78,7 +78,7 @@ class LeaseHolder:
     def on_term_finished(self, cluster: str, reason: str) -> None:
         """Handle the end of a term. This hook runs in the election thread and must not block or raise."""
 
-    def is_busy(self, cluster: str) -> bool:  # noqa: ARG002 - used by subclasses
+    def is_busy(self, cluster: str) -> bool:
         return False
 
     def leads(self, cluster: str) -> bool:
@@ -440,7 +440,7 @@ class SoleLeadership:
         self,
         cluster: str,
         *,
-        is_urgent: bool = False,  # noqa: ARG002 - required by the protocol
+        is_urgent: bool = False,
     ) -> Iterator[Term | None]:
         yield Term(cluster=cluster, cancellation=self._cancellation, overtaken=self._cancellation)
 

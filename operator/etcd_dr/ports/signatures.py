@@ -108,19 +108,19 @@ class NoSignatures:
     def check_can_sign(self) -> None:
         pass
 
-    def sign(self, record: bytes, *, record_path: str) -> bytes:  # noqa: ARG002
+    def sign(self, record: bytes, *, record_path: str) -> bytes:
         return record
 
-    def verify(self, record: SignedRecord, *, record_path: str) -> SignatureCheck:  # noqa: ARG002
+    def verify(self, record: SignedRecord, *, record_path: str) -> SignatureCheck:
         return SIGNATURE_NOT_CHECKED
 
-    def trusts(self, key: str) -> SignatureCheck | None:  # noqa: ARG002
+    def trusts(self, key: str) -> SignatureCheck | None:
         return SIGNATURE_NOT_CHECKED
 
-    def known_key(self, record: SignedRecord, *, record_path: str) -> str:  # noqa: ARG002
+    def known_key(self, record: SignedRecord, *, record_path: str) -> str:
         return ""
 
-    def sign_file(self, body: bytes, *, purpose: str) -> str:  # noqa: ARG002
+    def sign_file(self, body: bytes, *, purpose: str) -> str:
         raise no_signing_key_error()
 
 

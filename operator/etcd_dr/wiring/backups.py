@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING
 from etcd_dr.config.cluster import ControlPlaneFilesSection
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.config.target import Target
+from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.errors import ConfigError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import ControlPlaneFileSource
 from etcd_dr.wiring.nodes import open_control_plane
-from etcd_dr.wiring.platforms import load_wiring
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.control_plane_files import FileSearch
@@ -28,8 +28,10 @@ if TYPE_CHECKING:
     from etcd_dr.workflows.nodes.compare import EnvironmentComparison
 
 
-class BackupWiring:
+class BackupWiring(PlatformInterface):
     """The defaults back up a cluster through the etcd API, with only the files that the configuration lists."""
+
+    implemented_in = "wiring.{platform}.backups"
 
     def require_etcd_api(self, target: Target) -> EtcdSection:
         """Return the connection for reading and writing keys. Raises ConfigError if there is none."""
@@ -76,7 +78,7 @@ class BackupWiring:
 
 
 def backup_wiring(target: Target) -> BackupWiring:
-    return load_wiring(target.access_platform, "backups", BackupWiring)
+    return BackupWiring.for_platform(target.access_platform)
 
 
 def local_file_sources(target: Target) -> list[ControlPlaneFileSource]:

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.config.target import Target
+from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.etcd import AdminConnector
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
 from etcd_dr.wiring.members import connect_etcd
-from etcd_dr.wiring.platforms import load_wiring
 from etcd_dr.wiring.recovery import recoveries_dir, recovery_journal
 from etcd_dr.wiring.toolset import ConfiguredToolset, snapshot_limits
 from etcd_dr.workflows.archive import Archive
@@ -25,8 +25,10 @@ if TYPE_CHECKING:
     from etcd_dr.workflows.recovery.execution import PlatformAccess, RecoveryLimits, RecoveryPorts
 
 
-class ExecutionWiring:
+class ExecutionWiring(PlatformInterface):
     """Builds the ports that depend on the platform. A platform can override it in its `execution` module."""
+
+    implemented_in = "wiring.{platform}.execution"
 
     def connect_etcd(self, target: Target, context: Context) -> AdminConnector | None:
         return connect_etcd(target.require_etcd(), context)
@@ -43,7 +45,7 @@ class ExecutionWiring:
 
 
 def execution_wiring(target: Target) -> ExecutionWiring:
-    return load_wiring(target.control_platform, "execution", ExecutionWiring)
+    return ExecutionWiring.for_platform(target.control_platform)
 
 
 def _without_lost_endpoints(target: Target) -> Target:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, ClassVar
 from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.config.connections import NodeSection
 from etcd_dr.config.target import Target
+from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import (
     ConfigError,
@@ -29,7 +30,6 @@ from etcd_dr.wiring.members import (
     raise_if_undiscovered,
 )
 from etcd_dr.wiring.nodes import open_control_plane, open_nodes
-from etcd_dr.wiring.platforms import load_wiring
 
 if TYPE_CHECKING:
     from etcd_dr.domain.health.control_plane import ControlPlaneObservation, HostsObservation
@@ -44,8 +44,10 @@ _HEALTH_CHECK_SHARE = 0.8
 """The share of the `doctor` timeout that the health check may use. A late result would be discarded."""
 
 
-class HealthWiring:
+class HealthWiring(PlatformInterface):
     """Connects health checks and `doctor` to a platform. By default, the nodes are inspected through a shell."""
+
+    implemented_in = "wiring.{platform}.health"
 
     doctor_timeout: ClassVar[timedelta] = timedelta(seconds=5)
     """The default timeout for inspecting one node."""
@@ -102,12 +104,8 @@ class HealthWiring:
         return inspect_hosts(replace(target, etcd=None), context, nodes=nodes, deadline=deadline, snapshot_facts=None)
 
 
-def load_health_wiring(platform: str) -> HealthWiring:
-    return load_wiring(platform, "health", HealthWiring)
-
-
 def can_inspect_unattended(target: Target) -> bool:
-    return load_health_wiring(target.observed_platform).can_inspect_unattended(target)
+    return HealthWiring.for_platform(target.observed_platform).can_inspect_unattended(target)
 
 
 def make_health_monitor(target: Target, context: Context, *, cluster: str) -> HealthMonitor:
@@ -120,7 +118,7 @@ def make_health_monitor(target: Target, context: Context, *, cluster: str) -> He
         events=context.events,
         thresholds=Thresholds().with_overrides(target.health.thresholds),
         platform=target.hint_platform,
-        platform_observer=load_health_wiring(target.observed_platform).make_observer(target, context),
+        platform_observer=HealthWiring.for_platform(target.observed_platform).make_observer(target, context),
         has_data_of=partial(_has_snapshot_data, target, context),
     )
 
@@ -143,7 +141,7 @@ def node_access(target: Target, context: Context, *, starts_pods: bool = False) 
     """
     from etcd_dr.domain.nodes.report import NodeAccess
 
-    wiring = load_health_wiring(target.control_platform)
+    wiring = HealthWiring.for_platform(target.control_platform)
     try:
         return wiring.check_node_access(target, context) if starts_pods else wiring.check_permissions(target, context)
     except (ConfigError, EtcdError, KubernetesError) as error:

@@ -12,20 +12,22 @@ from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.maintenance.plan import NodeLimits, PlannedDefragmentation
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.health import inspect_hosts
 from etcd_dr.wiring.members import cluster_observer, connect_etcd, connect_members
-from etcd_dr.wiring.platforms import load_wiring
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.maintenance.defragment import DefragmentClient, MaintenancePorts
 
 INSPECTION_SECONDS = 30.0
 
 
-class MaintenanceWiring:
+class MaintenanceWiring(PlatformInterface):
     """Reaches a member and its node. A platform can override it in its `maintenance` module."""
+
+    implemented_in = "wiring.{platform}.maintenance"
 
     def open_admin(self, target: Target, context: Context, endpoint: str, member_id: int) -> DefragmentClient:
         admin = connect_etcd(target.require_etcd(), context).connect_admin(endpoint)
@@ -75,22 +77,21 @@ def maintenance_ports(
         archive=archive,
         check_cluster=observe,
         connector=connect_members(target, context),
-        open_admin=partial(_wiring(target.access_platform).open_admin, target, context),
+        open_admin=partial(MaintenanceWiring.for_platform(target.access_platform).open_admin, target, context),
         node_limits=partial(_node_limits, target, context),
     )
-
-
-def _wiring(platform: str) -> MaintenanceWiring:
-    return load_wiring(platform, "maintenance", MaintenanceWiring)
 
 
 def _node_limits(target: Target, context: Context, cluster: ClusterCheck, member: PlannedDefragmentation) -> NodeLimits:
     nodes: list[NodeReport] = []
     try:
-        nodes = _wiring(target.access_platform).inspect_node(target, context, cluster, member)
+        nodes = MaintenanceWiring.for_platform(target.access_platform).inspect_node(target, context, cluster, member)
     except Cancelled:
         raise
     except EtcdDrError as error:  # etcd-dr often runs in a pod that has no login credentials for the nodes.
         context.events.emit("nodes.unread", level="warning", error_code=error.code, error=str(error))
     free_bytes = next((node.disk.free_bytes for node in nodes if node.disk is not None), None)
-    return NodeLimits(free_bytes, _wiring(target.control_platform).liveness_seconds(target, context, member, nodes))
+    return NodeLimits(
+        free_bytes,
+        MaintenanceWiring.for_platform(target.control_platform).liveness_seconds(target, context, member, nodes),
+    )

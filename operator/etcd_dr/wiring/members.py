@@ -18,6 +18,7 @@ from etcd_dr.config.fields import Section
 from etcd_dr.config.target import Target
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.members.observation import Observation
+from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.errors import (
     ConfigError,
     EtcdError,
@@ -27,7 +28,6 @@ from etcd_dr.errors import (
 from etcd_dr.ports.context import Clock, Context
 from etcd_dr.ports.etcd import EtcdConnector, MemberProbe
 from etcd_dr.ports.files import ScratchSpace
-from etcd_dr.wiring.platforms import load_wiring
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
@@ -46,8 +46,10 @@ class MemberAccess:
     connector: EtcdConnector
 
 
-class MemberWiring:
+class MemberWiring(PlatformInterface):
     """Connects to the members through etcd's API. A platform with its own API overrides it in its `members` module."""
+
+    implemented_in = "wiring.{platform}.members"
 
     def connect(self, target: Target, context: Context, *, for_snapshots: bool) -> EtcdConnector:
         return connect_etcd(target.require_etcd(), context)
@@ -64,7 +66,7 @@ class MemberWiring:
 
 
 def member_wiring(target: Target) -> MemberWiring:
-    return load_wiring(target.access_platform, "members", MemberWiring)
+    return MemberWiring.for_platform(target.access_platform)
 
 
 def connect_etcd(section: EtcdSection, context: Context) -> GrpcEtcdConnector:
@@ -104,7 +106,7 @@ class EmptyClusterObserver:
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
 
-    def observe(self, *, probe_peers: bool = True) -> Observation:  # noqa: ARG002 - matches ClusterObserver
+    def observe(self, *, probe_peers: bool = True) -> Observation:
         return Observation(self.clock.now(), ())
 
 

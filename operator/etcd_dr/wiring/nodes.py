@@ -11,16 +11,18 @@ from typing import TYPE_CHECKING
 from etcd_dr.config.connections import ControlPlaneSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.discovery import NodeSetup
+from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.ports.context import Cancellation, Context
-from etcd_dr.wiring.platforms import load_wiring
 
 if TYPE_CHECKING:
     from etcd_dr.ports.control_plane import ControlPlane
     from etcd_dr.ports.nodes import ConfiguredNodes
 
 
-class NodeWiring:
+class NodeWiring(PlatformInterface):
     """Opens the nodes of a `control_plane` section. Each configurable platform implements it in its `nodes` module."""
+
+    implemented_in = "wiring.{platform}.nodes"
 
     def open_nodes(self, section: ControlPlaneSection, cancellation: Cancellation) -> ConfiguredNodes:
         raise NotImplementedError
@@ -40,15 +42,11 @@ class NodeWiring:
         return True
 
 
-def node_wiring(platform: str) -> NodeWiring:
-    return load_wiring(platform, "nodes", NodeWiring)
-
-
 def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> ConfiguredNodes:
     """Return the configured nodes without connecting to them. The caller must close the result."""
-    return node_wiring(section.platform).open_nodes(section, cancellation)
+    return NodeWiring.for_platform(section.platform).open_nodes(section, cancellation)
 
 
 def open_control_plane(target: Target, context: Context) -> ControlPlane:
     """Return a `ControlPlane` that provides access to the cluster's nodes. The caller must close it."""
-    return node_wiring(target.require_control_plane().platform).open_control_plane(target, context)
+    return NodeWiring.for_platform(target.require_control_plane().platform).open_control_plane(target, context)

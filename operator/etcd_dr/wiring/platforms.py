@@ -1,22 +1,14 @@
-"""Looks up the wiring of a configured platform, and lists the platforms that can be detected on a node."""
+"""Tries the detection of each platform that can run on a node with a shell."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from etcd_dr.domain.nodes.discovery import DetectionRequest, NodeSetup
 from etcd_dr.domain.nodes.distributions import DistributionServer
-from etcd_dr.domain.platforms import load_implementation
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.nodes.shell import NodeSession
-
-_InterfaceT = TypeVar("_InterfaceT")
-
-
-def load_wiring(platform: str, module: str, interface: type[_InterfaceT]) -> _InterfaceT:
-    """Return the implementation in `wiring/<platform>/<module>.py`, or the default if there is none."""
-    return load_implementation(platform, module, interface, layer="wiring")
 
 
 def detect_setup(session: NodeSession, request: DetectionRequest) -> NodeSetup | DistributionServer:

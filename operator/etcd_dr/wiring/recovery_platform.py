@@ -6,17 +6,19 @@ from collections.abc import Callable, Hashable
 from typing import Any
 
 from etcd_dr.config.target import Target
+from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring.platforms import load_wiring
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.recovery.assess import AssessPorts
 from etcd_dr.workflows.recovery.platform_checks import PlatformChecks
 from etcd_dr.workflows.recovery.session import RecoverySession
 
 
-class RecoveryWiring:
+class RecoveryWiring(PlatformInterface):
     """The interface of `wiring/<platform>/recovery.py`. The defaults use the session's `ControlPlane`."""
+
+    implemented_in = "wiring.{platform}.recovery"
 
     def connect(
         self, target: Target, archive: Archive | None, context: Context, *, warn: Callable[[str], None]
@@ -41,7 +43,3 @@ class RecoveryWiring:
         Return None if the operator cannot recover this platform, as when its Kubernetes API depends on this etcd.
         """
         return None
-
-
-def recovery_wiring(platform: str) -> RecoveryWiring:
-    return load_wiring(platform, "recovery", RecoveryWiring)

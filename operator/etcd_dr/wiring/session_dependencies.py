@@ -16,7 +16,7 @@ from etcd_dr.ports.files import JournalStore
 from etcd_dr.wiring.execution import recovery_ports
 from etcd_dr.wiring.members import cluster_observer, connect_members, raise_if_undiscovered
 from etcd_dr.wiring.recovery import journal_sources, recovery_journal, restore_environment
-from etcd_dr.wiring.recovery_platform import recovery_wiring
+from etcd_dr.wiring.recovery_platform import RecoveryWiring
 from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder, make_scan_request, snapshot_limits
 from etcd_dr.workflows.external_backups.scan import BackupScanRequest
 from etcd_dr.workflows.nodes.compare import RestoreEnvironment
@@ -59,7 +59,9 @@ class ConfiguredSessionDependencies:
             new_nodes=[node.name for node in target.new_nodes],
         )
         ports = replace(ports, compare_members=partial(self._compare, session, ports))
-        return recovery_wiring(target.control_platform).assess_ports(session, ports, cache=self._platform_cache)
+        return RecoveryWiring.for_platform(target.control_platform).assess_ports(
+            session, ports, cache=self._platform_cache
+        )
 
     def _compare(
         self, session: RecoverySession, ports: AssessPorts, inputs: AssessmentInput, members: Sequence[MemberAssessment]
@@ -83,13 +85,13 @@ class ConfiguredSessionDependencies:
         return self._comparisons[key]
 
     def platform_checks(self, session: RecoverySession) -> PlatformChecks:
-        return recovery_wiring(session.target.control_platform).checks(session.target, session.context)
+        return RecoveryWiring.for_platform(session.target.control_platform).checks(session.target, session.context)
 
     def restore_environment(self, session: RecoverySession, snapshot: Snapshot) -> RestoreEnvironment:
         return restore_environment(snapshot, session.target, session.archive)
 
     def target_for_plan(self, session: RecoverySession, plan: Plan) -> Target:
-        return recovery_wiring(plan.platform).target_for_plan(session, plan)
+        return RecoveryWiring.for_platform(plan.platform).target_for_plan(session, plan)
 
     def for_execution(self, session: RecoverySession, *, trust_unsigned: Sequence[str]) -> RecoveryPorts:
         return recovery_ports(

@@ -23,7 +23,7 @@ from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.keys import fingerprint_node_files
 from etcd_dr.domain.platforms import NODE_FILES_PLATFORM
-from etcd_dr.domain.snapshots.backup_rules import get_backup_rules
+from etcd_dr.domain.snapshots.backup_rules import BackupRules
 from etcd_dr.domain.snapshots.control_plane_files import (
     ControlPlaneFile,
     ControlPlaneFileLimits,
@@ -236,7 +236,7 @@ def find_missing_control_plane_files(
 
 
 def _is_service_override(path: str) -> bool:
-    return get_backup_rules(NODE_FILES_PLATFORM).is_service_override(path)
+    return BackupRules.for_platform(NODE_FILES_PLATFORM).is_service_override(path)
 
 
 def file_exists(node: Node, path: str, *, limit_bytes: int, deadline: float) -> bool:
@@ -317,7 +317,7 @@ def _choose_for_node(
 
 def _raise_if_only_identity_is_stored(node: Node, files: Sequence[ControlPlaneFile], *, deadline: float) -> None:
     """Raise UsageError if replacing a node's CA would leave it with certificates that the CA did not issue."""
-    certificate = get_backup_rules(NODE_FILES_PLATFORM).api_server_certificate(files)
+    certificate = BackupRules.for_platform(NODE_FILES_PLATFORM).api_server_certificate(files)
     if certificate is None:
         return
     is_stored = find_control_plane_file(files, node=node.name, path=certificate) is not None

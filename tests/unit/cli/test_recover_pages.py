@@ -32,7 +32,7 @@ from etcd_dr.cli.recovery.result_pages import (
 )
 from etcd_dr.documents.recovery import AssessmentDocument, RecoveryStatusDocument
 from etcd_dr.domain.recovery.assessment import QuorumStatus, RevisionRegression
-from etcd_dr.domain.recovery.assessment_rules import assessment_rules
+from etcd_dr.domain.recovery.assessment_rules import AssessmentRules
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
@@ -149,8 +149,8 @@ def test_derived_cluster_id_on_talos_has_its_own_label(recovered: RecoveryHarnes
 
     output = render(assessment_page(assessment, None, verbose=True))
 
-    assert f"{assessment_rules(assessment.platform).cluster_id_label} abc" in output
-    assert assessment_rules("systemd").cluster_id_label not in output
+    assert f"{AssessmentRules.for_platform(assessment.platform).cluster_id_label} abc" in output
+    assert AssessmentRules.for_platform("systemd").cluster_id_label not in output
 
 
 def test_node_that_is_not_a_member_is_not_shown_as_a_learner(recovered: RecoveryHarness) -> None:

@@ -51,7 +51,7 @@ class SshTunnel:
         self._endpoint = endpoint
         self.failure: EtcdError | None = None
 
-    def slow_open_error(self, seconds: float) -> EtcdError | None:  # noqa: ARG002 - ssh does not report when a forward opens
+    def slow_open_error(self, seconds: float) -> EtcdError | None:
         return None
 
     def open(self, seconds: float) -> socket.socket:

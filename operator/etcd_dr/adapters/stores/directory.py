@@ -448,7 +448,7 @@ class DirectoryObjectStore(FileTree):
         with self.translate_errors(upload.key), contextlib.suppress(FileNotFoundError):
             self.remove(path)
 
-    def presign(self, key: str, *, seconds: int) -> PresignedUrl:  # noqa: ARG002 - required by `ObjectStore`
+    def presign(self, key: str, *, seconds: int) -> PresignedUrl:
         raise StoreError("a directory store does not support presigned URLs", subject=self.url(key))
 
     def close(self) -> None:

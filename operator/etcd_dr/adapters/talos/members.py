@@ -379,7 +379,7 @@ class TalosMemberProbe:
         metrics = MemberMetrics(db_quota_bytes=float(etcd_quota_bytes(resource.spec)))
         return HttpProbe(metrics=ProbeResult(metrics), command_line=ProbeResult(extra_flags(resource.spec)))
 
-    def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> ProbeResult[Certificate]:  # noqa: ARG002
+    def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> ProbeResult[Certificate]:
         return NOT_PROBED
 
     def addresses(self, url: str) -> tuple[str, ...]:

@@ -40,7 +40,7 @@ from etcd_dr.cli.recovery.parameters import (
     verbose_option,
 )
 from etcd_dr.cli.recovery.planned_nodes import find_unfinished_plan, hints_for_remaining_nodes
-from etcd_dr.cli.recovery.platform import recovery_cli
+from etcd_dr.cli.recovery.platform import RecoveryCli
 from etcd_dr.cli.recovery.progress import show_progress
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.restore import open_dialog
@@ -409,7 +409,7 @@ def resume(invocation: Invocation, options: RecoverResumeOptions) -> int:
         prior_progress = JournalProgress.of(ports.journal.entries(recovery_id))
         ports = with_recipients.ports(trust_unsigned=options.trust_unsigned, confirm_manual_step=confirm_manual_step)
         if invocation.stdin.isatty():
-            ports = recovery_cli(recovery_plan.platform).confirm_changed_identities(
+            ports = RecoveryCli.for_platform(recovery_plan.platform).confirm_changed_identities(
                 prompter, recovery_plan, ports, done=prior_progress.done
             )
         with (
@@ -485,7 +485,7 @@ def abort(invocation: Invocation, options: RecoverAbortOptions) -> int:
             return 0
         recovery_plan = require_plan(recovery_id, ports.journal)
         session.require_nodes(recovery_plan)
-        message = recovery_cli(recovery_plan.platform).describe_abort(recovery_plan)
+        message = RecoveryCli.for_platform(recovery_plan.platform).describe_abort(recovery_plan)
         confirm(invocation, message, cluster=recovery_plan.cluster, yes=options.yes, preview_hint=check_hint)
         with show_progress(_progress_screen(invocation), recovery_plan, verbose=options.verbose) as progress:
             ports = replace(ports, on_wait=progress.note_wait)

@@ -11,7 +11,7 @@ from etcd_dr.cli.detection import combine_errors, detect_for_recovery, managed_c
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen, draw
 from etcd_dr.cli.recovery.api_servers import discover_api_servers, separate_api_servers
-from etcd_dr.cli.recovery.platform import recovery_cli
+from etcd_dr.cli.recovery.platform import RecoveryCli
 from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
 from etcd_dr.cli.wait_notices import WaitNotices
 from etcd_dr.config.target import Target
@@ -61,7 +61,7 @@ def find_nodes(
                 raise
     for platform in PLATFORM_PACKAGES:
         if (
-            recognized := recovery_cli(platform).find_nodes(invocation, target, archive, context, manifest)
+            recognized := RecoveryCli.for_platform(platform).find_nodes(invocation, target, archive, context, manifest)
         ) is not None:
             return recognized, None
     if manifest is not None:

@@ -37,14 +37,14 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
     cause_label,
 )
-from etcd_dr.domain.recovery.assessment_rules import assessment_rules
+from etcd_dr.domain.recovery.assessment_rules import AssessmentRules
 from etcd_dr.domain.recovery.blockers import check_environment
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.histories import describe_histories
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.recovery.losses import Loss, describe_loss
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.planning_rules import planning_rules
+from etcd_dr.domain.recovery.planning_rules import PlanningRules
 from etcd_dr.domain.recovery.steps import ManualStep, NodeFix, PlanStep
 from etcd_dr.domain.text import (
     format_count,
@@ -136,7 +136,7 @@ def quorum_lines(
         yield as_sentence(assessment.reason)
     elif not assessment.has_quorum:
         yield f"note: {assessment.reason}"
-    if unpaused := pause_hints(planning_rules(assessment.platform).find_owners(assessment)):
+    if unpaused := pause_hints(PlanningRules.for_platform(assessment.platform).find_owners(assessment)):
         yield bullet_list("Pause these controllers before you start a recovery:", unpaused, style="doubtful")
     if lock is not None:
         problem = (
@@ -220,7 +220,7 @@ def members_page(assessment: Assessment, *, verbose: bool = True) -> Page:
     details = []
     if assessment.cluster_id is not None:
         details.append(
-            f"{assessment_rules(assessment.platform).cluster_id_label} {format_etcd_id(assessment.cluster_id)}"
+            f"{AssessmentRules.for_platform(assessment.platform).cluster_id_label} {format_etcd_id(assessment.cluster_id)}"
         )
     if assessment.etcd_version:
         details.append(f"etcd {assessment.etcd_version}")

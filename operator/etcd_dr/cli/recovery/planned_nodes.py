@@ -13,7 +13,7 @@ from dataclasses import replace
 from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen, draw, table
-from etcd_dr.cli.recovery.platform import recovery_cli
+from etcd_dr.cli.recovery.platform import RecoveryCli
 from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import Cancelled, EtcdDrError
@@ -52,7 +52,7 @@ def complete_report_command(invocation: Invocation, plan: Plan, command: str) ->
 def _remaining_nodes(invocation: Invocation, plan: Plan | None) -> dict[str, object]:
     if plan is None or not plan.new_machines:
         return {}
-    return recovery_cli(plan.platform).options_for_remaining_nodes(invocation, plan)
+    return RecoveryCli.for_platform(plan.platform).options_for_remaining_nodes(invocation, plan)
 
 
 def find_unfinished_plan(invocation: Invocation, id_prefix: str | None, session: RecoverySession) -> Plan | None:
@@ -72,7 +72,7 @@ def find_unfinished_plan(invocation: Invocation, id_prefix: str | None, session:
         return plan
 
     local_plan = recovery_journal(None, session.cluster, state_dir=session.state_dir).plan(plan.recovery_id)
-    specified = recovery_cli(session.target.access_platform).specified_addresses(session.target)
+    specified = RecoveryCli.for_platform(session.target.access_platform).specified_addresses(session.target)
     if local_plan != plan and not {plan.addresses.get(name) for name in plan.new_machines} <= specified:
         _confirm_addresses(invocation, session, plan)
     if local_plan != plan and not set(plan.api_servers.values()) <= specified:
@@ -107,7 +107,7 @@ def _confirm_addresses(invocation: Invocation, session: RecoverySession, plan: P
         )
 
     addresses = [plan.addresses.get(name, name) for name in plan.new_machines]
-    flags = recovery_cli(plan.platform).format_node_flags(addresses)
+    flags = RecoveryCli.for_platform(plan.platform).format_node_flags(addresses)
     confirm_stored_addresses(
         invocation,
         session.context.cancellation,

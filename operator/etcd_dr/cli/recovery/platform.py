@@ -7,10 +7,10 @@ from collections.abc import Container, Sequence
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import PageElement, Screen
-from etcd_dr.cli.platforms import load_cli
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
 from etcd_dr.config.target import Target
+from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.ports.context import Context
@@ -19,8 +19,10 @@ from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.session import RecoverySession
 
 
-class RecoveryCli:
+class RecoveryCli(PlatformInterface):
     """The interface of `cli/<platform>/recovery.py`. The defaults suit nodes that are reached over SSH."""
+
+    implemented_in = "cli.{platform}.recovery"
 
     def find_nodes(
         self,
@@ -82,7 +84,3 @@ class RecoveryCli:
     ) -> RecoveryPorts:
         """Prompt for the machines whose identities differ from the plan's, and return ports that accept them."""
         return ports
-
-
-def recovery_cli(platform: str) -> RecoveryCli:
-    return load_cli(platform, "recovery", RecoveryCli)

@@ -33,7 +33,7 @@ from etcd_dr.domain.recovery.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.journal import RecoveryState, StepFacts, names_in
 from etcd_dr.domain.recovery.losses import describe_loss
 from etcd_dr.domain.recovery.report import RecoveryReport, format_actual_loss
-from etcd_dr.domain.recovery.reporting_rules import reporting_rules
+from etcd_dr.domain.recovery.reporting_rules import ReportingRules
 from etcd_dr.domain.recovery.status import RecoveryStatus
 from etcd_dr.domain.recovery.version_advice import VERSION_DIFFERS
 from etcd_dr.domain.retention.policy import SAFETY_SNAPSHOT_PROTECTION
@@ -73,7 +73,7 @@ def outcome_page(
     yield warning_blocks(map(paste.complete, outcome.warnings), style="doubtful")
     yield local_copies_page(copies, verbose=verbose)
     if is_finished:
-        first_tasks = reporting_rules(outcome.plan.platform).urgent_tasks(report.kubernetes)
+        first_tasks = ReportingRules.for_platform(outcome.plan.platform).urgent_tasks(report.kubernetes)
         if first_tasks:
             yield bullet_list("To finish the recovery:", [*map(paste.complete, first_tasks)])
         other_tasks = [paste.complete(task) for task in report.afterwards if task not in first_tasks]
@@ -111,7 +111,7 @@ def _state_rows(outcome: RecoveryOutcome) -> Iterator[tuple[str, Cell]]:
         yield "etcd", _describe_etcd(report.verification)
     if report.kubernetes:
         yield from (("Kubernetes", hint_cell(text)) for text in _describe_kubernetes_check(report.kubernetes))
-    elif label := reporting_rules(outcome.plan.platform).untested_kubernetes_label:
+    elif label := ReportingRules.for_platform(outcome.plan.platform).untested_kubernetes_label:
         yield "Kubernetes", hint_cell(label)
     if version := report.kubernetes.get("version"):
         yield "version", str(version)

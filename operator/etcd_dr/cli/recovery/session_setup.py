@@ -18,7 +18,7 @@ from etcd_dr.cli.output import Screen
 from etcd_dr.cli.process import cancel_on_signals, home_directory, whoami
 from etcd_dr.cli.progress import create_progress
 from etcd_dr.cli.recovery.planned_nodes import complete_report_command
-from etcd_dr.cli.recovery.platform import recovery_cli
+from etcd_dr.cli.recovery.platform import RecoveryCli
 from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
 from etcd_dr.config.target import Target
 from etcd_dr.domain.recovery.plan import Plan
@@ -30,7 +30,7 @@ from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.wiring.api_servers import with_api_servers
 from etcd_dr.wiring.copies import open_archives, with_copies
 from etcd_dr.wiring.nodes import open_control_plane
-from etcd_dr.wiring.recovery_platform import recovery_wiring
+from etcd_dr.wiring.recovery_platform import RecoveryWiring
 from etcd_dr.wiring.session_dependencies import ConfiguredSessionDependencies
 from etcd_dr.wiring.stores import layout_of
 from etcd_dr.workflows.archive import Archive
@@ -126,12 +126,14 @@ def open_session(
         plan = find_plan(session)
         session = session.with_store_access_of(plan)
         if plan is not None and plan.new_machines:
-            target = recovery_cli(plan.platform).with_planned_nodes(invocation, session, plan)
+            target = RecoveryCli.for_platform(plan.platform).with_planned_nodes(invocation, session, plan)
             lost = plan.lost_nodes
 
         node_error = None
         if nodes is not NodeSearch.NONE:
-            target = recovery_wiring(target.control_platform).connect(target, archive, context, warn=invocation.warn)
+            target = RecoveryWiring.for_platform(target.control_platform).connect(
+                target, archive, context, warn=invocation.warn
+            )
         if _should_discover_nodes(invocation, target, nodes):
             target, node_error = _discover_nodes(
                 invocation,

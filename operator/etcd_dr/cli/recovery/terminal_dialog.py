@@ -31,7 +31,7 @@ from etcd_dr.cli.recovery.pages import (
     warning_blocks,
     without_node_errors,
 )
-from etcd_dr.cli.recovery.platform import recovery_cli
+from etcd_dr.cli.recovery.platform import RecoveryCli
 from etcd_dr.cli.recovery.progress import show_progress
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.snapshots.parameters import RestorePointOptions
@@ -41,7 +41,7 @@ from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, UserDeclaration
 from etcd_dr.domain.recovery.blockers import ignorable_checks
 from etcd_dr.domain.recovery.candidate import ROUTINE_REASONS, Ambiguity, Candidate, RestoreAlternative
-from etcd_dr.domain.recovery.check_rules import get_check_rules
+from etcd_dr.domain.recovery.check_rules import CheckRules
 from etcd_dr.domain.recovery.method_choice import undeclared_members
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import ManualStep
@@ -236,13 +236,13 @@ class TerminalDialog:
 
     def show_warnings(self, plan: Plan, warnings: Sequence[Finding]) -> None:
         # The assessment and the plan have shown everything except the results of checking the nodes.
-        codes = ignorable_checks() | get_check_rules(plan.platform).warning_checks
+        codes = ignorable_checks() | CheckRules.for_platform(plan.platform).warning_checks
         codes -= {difference.code for difference in plan.surroundings}
         texts = [hint(warning.headline, warning.next_step) for warning in warnings if warning.code in codes]
         self._draw(warning_blocks(texts, style="doubtful"))
 
     def confirm_plan(self, plan: Plan) -> None:
-        platform = recovery_cli(plan.platform)
+        platform = RecoveryCli.for_platform(plan.platform)
         if self._request.yes:
             platform.raise_if_unconfirmed(plan, self._session.target)
             return

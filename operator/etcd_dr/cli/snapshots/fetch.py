@@ -270,10 +270,10 @@ class _StandardOutput:
 
     def begin_file(
         self,
-        destination: Path,  # noqa: ARG002 - required by the FileSink protocol
+        destination: Path,
         *,
-        overwrite: bool,  # noqa: ARG002
-        expected_bytes: int = 0,  # noqa: ARG002
+        overwrite: bool,
+        expected_bytes: int = 0,
     ) -> _StandardOutput:
         return self
 

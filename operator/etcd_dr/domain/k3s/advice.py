@@ -39,7 +39,7 @@ class K3sAdvice(PlatformAdvice):
     def rejoin_hint(self) -> str:
         return self._SERVER.rejoin_hint(subject="the affected server")
 
-    def change_version_hint(self, release: str, *, program: str = "") -> str:  # noqa: ARG002 - etcd is bundled
+    def change_version_hint(self, release: str, *, program: str = "") -> str:
         return (
             f"Install a release of {self.distribution} that includes etcd {release}{self.releases_with(release)} on "
             "the server."

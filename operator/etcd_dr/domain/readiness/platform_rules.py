@@ -11,7 +11,7 @@ from typing import ClassVar
 
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.nodes.expectations import Expectations, ReprovisionProblem
-from etcd_dr.domain.platforms import load_implementation, platform_of_source
+from etcd_dr.domain.platforms import PlatformInterface, platform_of_source
 from etcd_dr.domain.snapshots.manifest import ControlPlaneFilesFacts
 from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -47,8 +47,10 @@ NEXT_STEPS: dict[str, str] = {
 }
 
 
-class ReadinessRules:
+class ReadinessRules(PlatformInterface):
     """The defaults report the recorded problems with advice that applies to any platform."""
+
+    implemented_in = "domain.{platform}.readiness"
 
     store_files_hint: ClassVar[str] = hint("List the files under `control_plane_files`.", NEW_SNAPSHOT_HINT)
     """The next step if only an older snapshot has the files, and they are outdated."""
@@ -85,4 +87,4 @@ class ReadinessRules:
 
 
 def get_readiness_rules(snapshot: Snapshot) -> ReadinessRules:
-    return load_implementation(platform_of_source(snapshot.summary.source_kind), "readiness", ReadinessRules)
+    return ReadinessRules.for_platform(platform_of_source(snapshot.summary.source_kind))

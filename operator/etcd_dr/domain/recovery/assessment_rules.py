@@ -9,7 +9,7 @@ from typing import ClassVar
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.platforms import load_implementation
+from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     AssessmentInput,
@@ -21,8 +21,10 @@ from etcd_dr.domain.recovery.kubernetes_layout import find_kubernetes_layout
 from etcd_dr.hints import ShellCommand, hint
 
 
-class AssessmentRules:
+class AssessmentRules(PlatformInterface):
     """Interprets a platform's evidence. The defaults assume direct access to etcd, and a shell on each node."""
+
+    implemented_in = "domain.{platform}.assessment"
 
     inspection_timeout_seconds: ClassVar[float] = 30.0
     """The timeout for inspecting one node, including the login."""
@@ -81,12 +83,8 @@ class AssessmentRules:
         return command
 
 
-def assessment_rules(platform: str) -> AssessmentRules:
-    return load_implementation(platform, "assessment", AssessmentRules)
-
-
 def format_command(assessment: Assessment, command: str, member: MemberAssessment) -> str:
-    return assessment_rules(assessment.platform).format_command(assessment, command, member)
+    return AssessmentRules.for_platform(assessment.platform).format_command(assessment, command, member)
 
 
 def choose_survivor_hint(holder: str) -> str:

@@ -25,7 +25,7 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
     UserDeclaration,
 )
-from etcd_dr.domain.recovery.assessment_rules import assessment_rules
+from etcd_dr.domain.recovery.assessment_rules import AssessmentRules
 from etcd_dr.domain.recovery.divergence import Divergence, detect_divergence
 from etcd_dr.domain.recovery.member_table import MemberTable, build_member_table
 from etcd_dr.domain.recovery.member_verdicts import (
@@ -69,7 +69,7 @@ def assess(inputs: AssessmentInput) -> Assessment:
     )
     inputs = replace(inputs, inspections=inspections)
 
-    rules = assessment_rules(inputs.platform)
+    rules = AssessmentRules.for_platform(inputs.platform)
     view = _build_view(inputs)
     cluster_id, id_mismatch = _determine_cluster_id(inputs, view)
     table = build_member_table(inputs, view, cluster_id=cluster_id)

@@ -19,7 +19,7 @@ from etcd_dr.domain.nodes.report import NodeReport, UnmetNeeds
 from etcd_dr.domain.platforms import PLATFORM_PACKAGES
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from etcd_dr.domain.recovery.check_rules import get_check_rules
+from etcd_dr.domain.recovery.check_rules import CheckRules
 from etcd_dr.domain.recovery.needs import PEER_CERTIFICATES, Needs
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.version_advice import VERSION_DIFFERS
@@ -44,7 +44,7 @@ _CODES_BY_REPAIR: Mapping[str, tuple[str, ...]] = {
 def ignorable_checks() -> frozenset[str]:
     """Return the values of `--ignore-check`. They are the same on every platform."""
     shared = frozenset({_PROGRAMS, _READ_ONLY, _IMAGES, ETCD_SETTINGS, DATA_DESTRUCTION_CHECK, *_UNREADABLE_DATA})
-    platform_rules = map(get_check_rules, PLATFORM_PACKAGES)
+    platform_rules = map(CheckRules.for_platform, PLATFORM_PACKAGES)
     return shared.union(
         *_CODES_BY_REPAIR.values(),
         *(rules.checked_findings | rules.blocking_differences | rules.blocking_checks for rules in platform_rules),
@@ -77,7 +77,7 @@ def check_environment(plan: Plan, differences: Iterable[EnvironmentDifference] |
     for difference in plan.surroundings if differences is None else differences:
         if difference.hinders:
             is_fatal = plan.method is RecoveryMethod.RESTORE and difference.code in _UNREADABLE_DATA
-            is_fatal |= difference.code in get_check_rules(plan.platform).blocking_differences
+            is_fatal |= difference.code in CheckRules.for_platform(plan.platform).blocking_differences
             severity = Severity.CRITICAL if is_fatal else Severity.WARNING
             advice = difference.before or difference.after
             yield with_override(Finding(difference.code, severity, difference.summary, advice), plan)
@@ -119,7 +119,7 @@ def check_findings(
     plan: Plan, node: NodeReport, needs: Needs, findings: Iterable[Finding], *, now: datetime
 ) -> Iterator[Finding]:
     """Yield the `doctor` findings on a node that concern the plan. Those that block the plan are critical."""
-    rules = get_check_rules(plan.platform)
+    rules = CheckRules.for_platform(plan.platform)
     node_steps = [step for step in plan.steps if step.node == node.name]
     for finding in findings:
         if finding.member in (None, node.name) and finding.code in needs.findings:

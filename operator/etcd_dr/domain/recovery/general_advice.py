@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.plan import Plan, aside_suffix
-from etcd_dr.domain.recovery.reporting_rules import reporting_rules
+from etcd_dr.domain.recovery.reporting_rules import ReportingRules
 from etcd_dr.domain.retention.policy import SAFETY_SNAPSHOT_PROTECTION
 from etcd_dr.hints import ShellCommand, hint
 
@@ -27,7 +27,7 @@ def general_advice(
             "If you changed etcd-dr's Helm release or its Secrets after the restore point, repeat the change. "
             "Otherwise, the operator uses its old store, credentials and retention, which may delete snapshots."
         )
-    yield from reporting_rules(plan.platform).new_machine_advice(plan)
+    yield from ReportingRules.for_platform(plan.platform).new_machine_advice(plan)
     if has_old_data:
         yield (
             "After the cluster has been stable for a few days, delete the old data on the nodes. The old data is kept "

@@ -16,7 +16,7 @@ from etcd_dr.domain.cluster import parse_etcd_id
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.members.observation import to_remote_time
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
-from etcd_dr.domain.recovery.assessment_rules import assessment_rules
+from etcd_dr.domain.recovery.assessment_rules import AssessmentRules
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count
@@ -117,7 +117,7 @@ def shares_history(assessment: Assessment, member: MemberAssessment, snapshot: S
         return False
     if member.revision < revision_of(snapshot) and _was_created_after(member, snapshot):
         return False
-    cluster_id = assessment_rules(assessment.platform).etcd_cluster_id(member)
+    cluster_id = AssessmentRules.for_platform(assessment.platform).etcd_cluster_id(member)
     position = _HistoryPosition(cluster_id, member.revision, member.applied_index)
     return _can_share_history(assessment, position, _HistoryPosition.of_snapshot(snapshot))
 

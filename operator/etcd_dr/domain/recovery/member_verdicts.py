@@ -42,7 +42,7 @@ from etcd_dr.domain.recovery.assessment import (
     MemberVerdict,
     UserDeclaration,
 )
-from etcd_dr.domain.recovery.assessment_rules import AssessmentRules, assessment_rules
+from etcd_dr.domain.recovery.assessment_rules import AssessmentRules
 from etcd_dr.domain.recovery.divergence import Divergence
 from etcd_dr.domain.recovery.regressions import snapshots_for_cluster
 from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION, WrittenRevisions, written_range, written_ranges
@@ -75,7 +75,7 @@ class ClusterEvidence:
 
     @property
     def rules(self) -> AssessmentRules:
-        return assessment_rules(self.inputs.platform)
+        return AssessmentRules.for_platform(self.inputs.platform)
 
     def is_wiped(self, row: MemberAssessment, data: DataState) -> bool:
         """Return whether the data directory is empty or has only the files that etcd creates on an empty disk.

@@ -54,7 +54,7 @@ from etcd_dr.domain.recovery.losses import (
 )
 from etcd_dr.domain.recovery.new_cluster_rules import NewClusterRules
 from etcd_dr.domain.recovery.past_failures import find_repeated_failure
-from etcd_dr.domain.recovery.planning_rules import planning_rules
+from etcd_dr.domain.recovery.planning_rules import PlanningRules
 from etcd_dr.domain.recovery.situation import RecoverySituation
 from etcd_dr.domain.recovery.source_choice import (
     SnapshotChoice,
@@ -148,7 +148,7 @@ def build_new_cluster_candidates(situation: RecoverySituation) -> NewClusterCand
 
 
 def _rules(situation: RecoverySituation) -> NewClusterRules:
-    return planning_rules(situation.assessment.platform).new_cluster
+    return PlanningRules.for_platform(situation.assessment.platform).new_cluster
 
 
 def _check_preconditions(
@@ -166,7 +166,7 @@ def _has_start_failed(situation: RecoverySituation) -> bool:
     assessment = situation.assessment
     if assessment.quorum is not QuorumStatus.MAY_RETURN or not situation.past_recoveries:
         return False
-    start = planning_rules(assessment.platform).start_candidate(situation)
+    start = PlanningRules.for_platform(assessment.platform).start_candidate(situation)
     return bool(find_repeated_failure(start, assessment, situation.past_recoveries))
 
 

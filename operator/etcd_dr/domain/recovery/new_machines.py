@@ -7,7 +7,7 @@ be empty, and its name has to be free. The platform plans the setup of machines 
 from __future__ import annotations
 
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.platforms import load_implementation
+from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.hints import combine_problems, hint
 
@@ -28,8 +28,10 @@ def lost_members(assessment: Assessment) -> list[MemberAssessment]:
     ]
 
 
-class NewMachineRules:
+class NewMachineRules(PlatformInterface):
     """Assigns and checks the new machines. A platform overrides the rules in `domain/<platform>/new_machines.py`."""
+
+    implemented_in = "domain.{platform}.new_machines"
 
     def pair(self, assessment: Assessment) -> dict[str, str]:
         """Pair the machines with the lost members by name, then by address, and the rest in order."""
@@ -97,4 +99,4 @@ def new_machine_obstacle(assessment: Assessment) -> str:
 
 
 def _rules(assessment: Assessment) -> NewMachineRules:
-    return load_implementation(assessment.platform, "new_machines", NewMachineRules)
+    return NewMachineRules.for_platform(assessment.platform)

@@ -38,7 +38,7 @@ from etcd_dr.domain.recovery.new_cluster_candidates import NewClusterCandidates,
 from etcd_dr.domain.recovery.new_machines import new_machine_obstacle, pair_machines
 from etcd_dr.domain.recovery.past_failures import find_repeated_failure
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin, extract_plan_facts
-from etcd_dr.domain.recovery.planning_rules import planning_rules
+from etcd_dr.domain.recovery.planning_rules import PlanningRules
 from etcd_dr.domain.recovery.replacement import (
     is_stray_member,
     replaced_members,
@@ -72,7 +72,7 @@ def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:
     """
     assessment = situation.assessment
     options = situation.options
-    rules = planning_rules(assessment.platform)
+    rules = PlanningRules.for_platform(assessment.platform)
     new_cluster = build_new_cluster_candidates(situation)
     candidates = rules.existing_cluster_candidates(situation)
     candidates += [new_cluster.rebuild, *new_cluster.diverged_rebuilds, new_cluster.restore]
@@ -392,7 +392,7 @@ def build_plan(
     has_external_backups = any(s.summary.external_file is not None for s in situation.snapshots)
     is_store_foreign = assessment.store_ownership.is_foreign
     can_save = not has_external_backups and not is_store_foreign
-    rules = planning_rules(assessment.platform)
+    rules = PlanningRules.for_platform(assessment.platform)
     steps = rules.step_list(assessment, takes_snapshots=can_save and (new_cluster is not None or is_store_available))
     if assessment.server is not None and requires_node_changes(candidate):
         steps.add_manual_steps(candidate.manual_steps)
@@ -509,7 +509,7 @@ def _define_new_cluster(
     return NewClusterSpec(
         source=source,
         membership=planned,
-        expected=planning_rules(assessment.platform).new_cluster.predict_cluster(situation, source, token),
+        expected=PlanningRules.for_platform(assessment.platform).new_cluster.predict_cluster(situation, source, token),
         bump_revision=0 if no_bump else bump,
         lowest_revision=revision if no_bump else max(revision, highest or 0),
         etcdutl_minor=situation.rebuild_compatibility.minor,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import ClassVar
 
 from etcd_dr.domain.nodes.owners import OwningController
-from etcd_dr.domain.platforms import load_implementation
+from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.recovery.api_server_coverage import with_api_server_coverage
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import Candidate, MissingControlPlaneFiles, RecoveryMethod
@@ -35,8 +35,10 @@ from etcd_dr.domain.snapshots.verification import VerificationLevel
 RESERVE_SUMMARY = "reattach the volumes of the deleted PVCs"
 
 
-class PlanningRules:
+class PlanningRules(PlatformInterface):
     """The defaults apply if etcd-dr can stop and start etcd on each node, and has access to its files."""
+
+    implemented_in = "domain.{platform}.planning"
 
     step_list: ClassVar[type[StepList]] = StepList
     new_cluster: ClassVar[NewClusterRules] = NewClusterRules()
@@ -117,7 +119,3 @@ class PlanningRules:
     def finish_plan(self, plan: Plan, situation: RecoverySituation) -> Plan:
         """Return the plan with the steps, warnings and tasks that depend on the complete list of steps."""
         return with_api_server_coverage(plan, situation.assessment)
-
-
-def planning_rules(platform: str) -> PlanningRules:
-    return load_implementation(platform, "planning", PlanningRules)

@@ -48,7 +48,7 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
     RevisionRegression,
 )
-from etcd_dr.domain.recovery.assessment_rules import assessment_rules
+from etcd_dr.domain.recovery.assessment_rules import AssessmentRules
 from etcd_dr.domain.recovery.shared_history import compare_with_snapshot
 from etcd_dr.domain.snapshots.live_loss import is_from_reset_cluster
 from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION, highest_logged, revision_of, written_range
@@ -268,7 +268,7 @@ def _regression_from_store(
         "does not "
         "restore it",
         new_revisions=_written_since_start(newest_member),
-        advice=hint(cause, assessment_rules(assessment.platform).surviving_data_hint),
+        advice=hint(cause, AssessmentRules.for_platform(assessment.platform).surviving_data_hint),
         command=f"etcd-dr recover plan --allow-data-loss {flags}",
     )
 

@@ -23,7 +23,7 @@ from etcd_dr.domain.recovery.general_advice import general_advice, snapshot_argu
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState, StepFacts, names_in
 from etcd_dr.domain.recovery.losses import Loss, RecoveryRecord, describe_loss
 from etcd_dr.domain.recovery.plan import ExpectedCluster, MemberFact, Plan
-from etcd_dr.domain.recovery.reporting_rules import StepResults, reporting_rules
+from etcd_dr.domain.recovery.reporting_rules import ReportingRules, StepResults
 from etcd_dr.domain.recovery.steps import (
     AwaitCluster,
     AwaitMembersStep,
@@ -150,7 +150,7 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     safety_step = plan.safety_snapshot_step
     safety_snapshot = next((facts for step, facts in done if step is safety_step and "snapshot_id" in facts), {})
     results = StepResults([(step, facts) for step, facts in done if step is not safety_step])
-    rules = reporting_rules(plan.platform)
+    rules = ReportingRules.for_platform(plan.platform)
 
     started_at = progress.started_at
     verified_at = _verified_at(plan, entries, progress)

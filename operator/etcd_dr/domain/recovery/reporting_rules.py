@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import ClassVar
 
-from etcd_dr.domain.platforms import load_implementation
+from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import PlanStep
@@ -33,8 +33,10 @@ class StepResults:
         }
 
 
-class ReportingRules:
+class ReportingRules(PlatformInterface):
     """The defaults apply to a platform that has no steps for Kubernetes or for new machines."""
+
+    implemented_in = "domain.{platform}.reporting"
 
     untested_kubernetes_label: ClassVar[str] = "not checked"
     """The status of Kubernetes if no step has checked it. An empty status is omitted."""
@@ -64,7 +66,3 @@ class ReportingRules:
                 "If the etcd-dr configuration or another etcd client lists the addresses of the members, check that "
                 "list."
             )
-
-
-def reporting_rules(platform: str) -> ReportingRules:
-    return load_implementation(platform, "reporting", ReportingRules)

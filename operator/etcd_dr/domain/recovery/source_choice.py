@@ -35,7 +35,7 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.external_backups.ledger import group_backups_by_cluster
 from etcd_dr.domain.health.faults import has_only_wal
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
-from etcd_dr.domain.recovery.assessment_rules import assessment_rules
+from etcd_dr.domain.recovery.assessment_rules import AssessmentRules
 from etcd_dr.domain.recovery.candidate import (
     NO_PRECONDITIONS,
     REQUESTED_RESTORE_POINT,
@@ -519,7 +519,7 @@ def _unreadable_data_advice(assessment: Assessment, member: MemberAssessment) ->
             f"Do not stop etcd on {member.node}. Its data files were deleted and exist only while etcd keeps them "
             "open. To retry reading them, create the plan again."
         )
-    return assessment_rules(assessment.platform).unreadable_data_hint(member)
+    return AssessmentRules.for_platform(assessment.platform).unreadable_data_hint(member)
 
 
 def _has_unreadable_data(member: MemberAssessment) -> bool:

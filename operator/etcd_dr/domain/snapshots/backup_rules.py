@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import ClassVar, NamedTuple
 
 from etcd_dr.domain.nodes.keys import NodeFingerprints, fingerprint_node_files
-from etcd_dr.domain.platforms import load_implementation
+from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
 from etcd_dr.domain.snapshots.manifest import Manifest, SourceFacts, TopologyMember
 from etcd_dr.hints import ShellCommand, hint
@@ -23,8 +23,10 @@ class ManualRestore(NamedTuple):
     note: str
 
 
-class BackupRules:
+class BackupRules(PlatformInterface):
     """The defaults describe a cluster that is backed up through the etcd API and restored with etcd's own tools."""
+
+    implemented_in = "domain.{platform}.backups"
 
     no_member_hint: ClassVar[str] = hint("Check the health of the members:", ShellCommand("etcd-dr status health"))
     """The next step if no member can serve a snapshot."""
@@ -62,7 +64,3 @@ class BackupRules:
     def kit_restore(self, file_name: str) -> ManualRestore | None:
         """Like `manual_restore`, but for a break-glass kit, whose earlier commands bump the revision in the file."""
         return None
-
-
-def get_backup_rules(platform: str) -> BackupRules:
-    return load_implementation(platform, "backups", BackupRules)

@@ -57,7 +57,7 @@ class TalosAdvice(PlatformAdvice):
     def remove_member(self, member_id: str) -> str:
         return f"talosctl -n NODE etcd remove-member {member_id}"
 
-    def change_version_hint(self, release: str, *, program: str = "") -> str:  # noqa: ARG002 - etcd is bundled
+    def change_version_hint(self, release: str, *, program: str = "") -> str:
         return hint(
             f"Install a Talos release that includes etcd {release}{self.releases_with(release)} on the node:",
             ShellCommand("talosctl -n NODE upgrade --image INSTALLER"),

@@ -81,7 +81,7 @@ class TalosObservation(ControlPlaneObservation):
         unique = {str(probe): probe for probe in _find_failed_probes(self)}
         return tuple(unique.values())
 
-    def find_node_name(self, client_url: str, member_name: str | None) -> str | None:  # noqa: ARG002 - nodes have no names
+    def find_node_name(self, client_url: str, member_name: str | None) -> str | None:
         host, _ = url_host_port(client_url)
         return next((node.address for node in self.control_planes if node.host == host), None)
 

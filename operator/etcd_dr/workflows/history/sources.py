@@ -66,7 +66,7 @@ class RangeSource(HistorySource):
     ) -> Iterable[ObservedChange]:
         """Return the changes up to a revision, oldest first. For a prefix, intermediate updates may be omitted."""
 
-    def is_complete_at(self, revision: int) -> bool:  # noqa: ARG002 - used by subclasses
+    def is_complete_at(self, revision: int) -> bool:
         return True
 
 
@@ -101,7 +101,7 @@ class ClusterSource(RangeSource):
         self,
         key_range: KeyRange,
         until: int,
-        scratch: ScratchSpace,  # noqa: ARG002 - used by other sources
+        scratch: ScratchSpace,
         *,
         with_values: bool,
     ) -> Iterator[ObservedChange]:

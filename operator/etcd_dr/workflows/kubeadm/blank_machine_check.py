@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from etcd_dr.concurrency import run_all
-from etcd_dr.domain.kubeadm import machine_requirements as machine_checks
+from etcd_dr.domain.kubeadm import machine_requirements
 from etcd_dr.domain.kubeadm.copied_files import find_mount_points, is_haproxy_config
 from etcd_dr.domain.kubeadm.kubelet_settings import KubeletSettings, MachineKubelet
 from etcd_dr.domain.kubeadm.machine_findings import describe_machines
@@ -100,8 +100,8 @@ def inspect_machines(step: CheckMachines, execution: RecoveryExecution) -> StepF
     settings, records = reader.read_cluster()
     blueprint = _make_blueprint(step, settings, records.nodes, files)
     step = blueprint.step
-    machine_checks.check_platform(execution.plan.platform, settings)
-    machine_checks.check_names(step, records.nodes)
+    machine_requirements.check_platform(execution.plan.platform, settings)
+    machine_requirements.check_names(step, records.nodes)
 
     limit = execution.limits.parallel_steps
     machines = run_all(lambda machine: _check_machine(machine, blueprint, execution), step.machines, limit=limit)
@@ -179,13 +179,13 @@ def _make_blueprint(
     step: CheckMachines, settings: KubeadmSettings, nodes: Sequence[NodeObject], files: Files
 ) -> Blueprint:
     selection, _ = shared_files(files)
-    machine_checks.check_settings(step, settings, selection)
+    machine_requirements.check_settings(step, settings, selection)
     if settings.external_etcd:
-        step = machine_checks.with_node_names(step, nodes)
+        step = machine_requirements.with_node_names(step, nodes)
     lost_nodes = find_old_nodes(nodes, lost=step.lost, kept=step.kept, new_names=[new.name for new in step.machines])
     lost_addresses = {address for lost in step.lost for address in lost.addresses}
     old_address, port = api_server_address(files[API_SERVER_MANIFEST].body if API_SERVER_MANIFEST in files else b"")
-    endpoint = machine_checks.choose_endpoint(step, settings, port=port)
+    endpoint = machine_requirements.choose_endpoint(step, settings, port=port)
     if step.endpoint or settings.configured_endpoint not in ("", endpoint):
         settings = settings.with_endpoint(endpoint)
     new_addresses = [new.address for new in step.machines]
@@ -226,13 +226,15 @@ def _check_machine(machine: KubeadmMachine, blueprint: Blueprint, execution: Rec
     deadline = execution.limits.node_deadline
     step = blueprint.step
     version = run_kubeadm(execution, machine.node, "version", "-o", "short")
-    machine_checks.check_kubeadm_version(machine, version, blueprint.settings)
+    machine_requirements.check_kubeadm_version(machine, version, blueprint.settings)
     _check_no_data(machine, blueprint.data_directory, execution)
 
     port = urlsplit(f"//{blueprint.endpoint}").port or 0
     probe = node.probe_endpoint(endpoint_host(blueprint.endpoint), port, deadline=deadline)
     is_refused = execution.plan.expected is None and probe.accepts_connections is False
-    machine_checks.check_endpoint(step, machine, blueprint.endpoint, addresses=probe.addresses, is_refused=is_refused)
+    machine_requirements.check_endpoint(
+        step, machine, blueprint.endpoint, addresses=probe.addresses, is_refused=is_refused
+    )
 
     kubelet = fit_kubelet(
         execution, machine, blueprint.kubelet, old_hosts={*blueprint.lost_hosts, blueprint.old_address}
@@ -240,9 +242,9 @@ def _check_machine(machine: KubeadmMachine, blueprint: Blueprint, execution: Rec
     manifests = _generate_manifests(machine, kubelet.registration, blueprint, execution)
     if (service := blueprint.etcd_service) is not None:
         etcd_version = node.read_etcd_version(service.program, deadline=deadline)
-        machine_checks.check_etcd_program(step, machine, service.program, etcd_version)
+        machine_requirements.check_etcd_program(step, machine, service.program, etcd_version)
     else:
-        machine_checks.check_etcd_version(step, machine, manifests[ETCD_MANIFEST])
+        machine_requirements.check_etcd_version(step, machine, manifests[ETCD_MANIFEST])
     return _CheckedMachine(machine, kubelet, manifests)
 
 

@@ -38,7 +38,7 @@ from etcd_dr.domain.nodes.keys import (
     read_flags,
 )
 from etcd_dr.domain.platforms import platform_of_files
-from etcd_dr.domain.snapshots.backup_rules import get_backup_rules
+from etcd_dr.domain.snapshots.backup_rules import BackupRules
 from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile, find_control_plane_file, parse_name
 from etcd_dr.domain.snapshots.key_files import has_key_file_name, is_key_file
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -108,7 +108,7 @@ def describe_control_plane_files(files: Iterable[ControlPlaneFile], context: Con
 
 
 def _fingerprint(node: str, files: Mapping[str, bytes]) -> NodeFingerprints:
-    return get_backup_rules(platform_of_files(files)).fingerprint_files(node, files)
+    return BackupRules.for_platform(platform_of_files(files)).fingerprint_files(node, files)
 
 
 def compare_nodes(snapshot: Snapshot, environment: RestoreEnvironment) -> Iterator[EnvironmentDifference]:

@@ -16,7 +16,7 @@ from etcd_dr.config.connections import NodeSection
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate, should_recheck
-from etcd_dr.domain.health.findings.platforms import load_findings
+from etcd_dr.domain.health.findings.platforms import PlatformFindings
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.cluster_view import listed_alarms
 from etcd_dr.domain.members.observation import Observation
@@ -153,7 +153,7 @@ def examine_hosts(
         futures.wait([start_task(node.close) for node in nodes], timeout=_CLOSE_SECONDS)
     if cluster is None:
         return HostsObservation(taken_at, platform, reports, snapshots=snapshots)
-    cluster = replace(cluster, platform_state=load_findings(platform).state_from_nodes(reports))
+    cluster = replace(cluster, platform_state=PlatformFindings.for_platform(platform).state_from_nodes(reports))
     members = cluster.view.members.members if cluster.view.members is not None else ()
     alarms = listed_alarms(cluster.view)
     return HostsObservation(taken_at, platform, reports, members, cluster.quorum, alarms, health=evaluate(cluster))

@@ -35,7 +35,7 @@ from etcd_dr.domain.recovery.assessment import (
     NodeInspection,
     UserDeclaration,
 )
-from etcd_dr.domain.recovery.assessment_rules import assessment_rules
+from etcd_dr.domain.recovery.assessment_rules import AssessmentRules
 from etcd_dr.domain.recovery.assessor import assess
 from etcd_dr.domain.recovery.divergence import plan_hash_request
 from etcd_dr.domain.recovery.past_failures import PastRecovery, find_member_faults, with_recorded_damage
@@ -198,7 +198,7 @@ def assess_cluster(
             clock=clock,
         )
 
-    node_timeout = assessment_rules(platform).inspection_timeout_seconds
+    node_timeout = AssessmentRules.for_platform(platform).inspection_timeout_seconds
     timeout_failure = Failure("etcd-dr.silent", f"no response within {node_timeout:g} s")
 
     def query_node(node: InspectableNode) -> Callable[[], ProbeResult[NodeReport]]:

@@ -30,9 +30,9 @@ from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPort
 from etcd_dr.workflows.recovery.platform_steps import (
     STALE_CLIENTS_WARNING,
     AbortWarnings,
+    PlatformSteps,
     StepHandler,
     handler,
-    platform_steps,
 )
 
 _HANDLERS = (
@@ -81,8 +81,8 @@ def step_handlers(platform: str) -> Mapping[type[steps.PlanStep], StepHandler]:
     """Return the handlers for a plan of this platform. The result covers every step type that a plan can store."""
     handlers = list(_HANDLERS)
     for name in PLATFORM_PACKAGES:
-        handlers += platform_steps(name).handlers
-    handlers += platform_steps(platform).overrides
+        handlers += PlatformSteps.for_platform(name).handlers
+    handlers += PlatformSteps.for_platform(platform).overrides
     return {entry.step_type: entry for entry in handlers}
 
 
@@ -113,7 +113,7 @@ def describe_lasting_changes(execution: RecoveryExecution) -> list[str]:
             "missing. Restoring that snapshot would repeat the aborted recovery."
         ),
         steps.RestoreControlPlaneFiles: "Control-plane files that the recovery restored remain on the nodes.",
-        **platform_steps(execution.plan.platform).abort_warnings,
+        **PlatformSteps.for_platform(execution.plan.platform).abort_warnings,
         steps.LiftFence: STALE_CLIENTS_WARNING,
         steps.RemoveMemberStep: "Removed members do not rejoin the cluster automatically.",
     }

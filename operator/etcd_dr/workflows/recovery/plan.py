@@ -22,7 +22,7 @@ from etcd_dr.domain.recovery.candidate import (
 from etcd_dr.domain.recovery.new_cluster import quota_usage_by_member
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts, PlanOrigin, extract_plan_facts
 from etcd_dr.domain.recovery.planner import build_plan, choose_candidate, propose_candidates
-from etcd_dr.domain.recovery.planning_rules import planning_rules
+from etcd_dr.domain.recovery.planning_rules import PlanningRules
 from etcd_dr.domain.recovery.situation import RecoverySituation
 from etcd_dr.domain.recovery.source_choice import (
     LogReadResult,
@@ -110,7 +110,7 @@ def plan_recovery(
     """
     selected = chosen or choose_candidate(candidates, options, assessment=result.assessment)
     rejected = [candidate for candidate in candidates if candidate is not selected]
-    rules = planning_rules(result.assessment.platform)
+    rules = PlanningRules.for_platform(result.assessment.platform)
     needs_files = selected.method in rules.methods_restoring_files
     control_plane_files = snapshot_with_control_plane_files(result, selected) if needs_files else None
     plan = build_plan(

@@ -9,7 +9,7 @@ from types import UnionType
 from typing import Any, ClassVar, TypeVar
 
 from etcd_dr.domain.cluster import parse_etcd_id
-from etcd_dr.domain.platforms import load_implementation
+from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
@@ -58,8 +58,10 @@ class PhaseScope:
     enter: Callable[[], AbstractContextManager[None]]
 
 
-class PlatformSteps:
+class PlatformSteps(PlatformInterface):
     """Specifies how the plans of one platform are executed. The default is a platform with only shared steps."""
+
+    implemented_in = "workflows.{platform}.handlers"
 
     handlers: ClassVar[tuple[StepHandler, ...]] = ()
     """The handlers of the platform's own step types."""
@@ -77,10 +79,6 @@ class PlatformSteps:
         return parse_etcd_id(plan.expected.cluster_id if plan.expected is not None else plan.facts.cluster_id)
 
 
-def platform_steps(platform: str) -> PlatformSteps:
-    return load_implementation(platform, "handlers", PlatformSteps, layer="workflows")
-
-
 def target_cluster_id(execution: RecoveryExecution) -> int | None:
     """Return the ID of the new cluster, or the ID of the existing cluster if the recovery does not replace it."""
-    return platform_steps(execution.plan.platform).cluster_id(execution)
+    return PlatformSteps.for_platform(execution.plan.platform).cluster_id(execution)

@@ -15,7 +15,7 @@ from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.readiness.kit import passed_check, skipped_check
 from etcd_dr.domain.recovery import blockers, steps
-from etcd_dr.domain.recovery.check_rules import get_check_rules, needs_by_node
+from etcd_dr.domain.recovery.check_rules import CheckRules, needs_by_node
 from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.needs import Needs
 from etcd_dr.domain.text import format_size
@@ -182,7 +182,7 @@ def _check_node(
     trial = try_etcd_settings(report.name, plan.steps, execution)
     if trial is not None and trial.is_accepted is not None:
         findings = tuple(finding for finding in findings if finding.code not in LOG_FINDINGS)
-    is_blank = report.name in get_check_rules(plan.platform).blank_nodes(plan)
+    is_blank = report.name in CheckRules.for_platform(plan.platform).blank_nodes(plan)
     if not is_deferred and not is_blank:
         yield from blockers.check_findings(plan, report, needs, findings, now=execution.context.clock.now())
     yield from describe_trial(report.name, trial, execution)

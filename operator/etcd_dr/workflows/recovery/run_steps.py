@@ -43,7 +43,7 @@ from etcd_dr.workflows.recovery import data_directories, node_steps, source_data
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.handlers import step_handlers
 from etcd_dr.workflows.recovery.new_writes import is_preparing
-from etcd_dr.workflows.recovery.platform_steps import platform_steps
+from etcd_dr.workflows.recovery.platform_steps import PlatformSteps
 
 _PREPARATION = UploadSource | CheckNewWrites | TakeSnapshot | ProtectWorkloads | BuildData | StageData
 
@@ -52,7 +52,7 @@ def execute_steps(execution: RecoveryExecution) -> None:
     """Execute all pending steps. Raises StepFailed, HandsNeeded, Cancelled or Busy."""
     pending = _pending_step_ids(execution)
     phases = _group_by_phase([step for step in execution.plan.steps if step.id in pending])
-    scope = platform_steps(execution.plan.platform).phase_scope(execution)
+    scope = PlatformSteps.for_platform(execution.plan.platform).phase_scope(execution)
     for is_enclosed, group in groupby(phases, key=lambda phase: phase[0].phase in scope.phases):
         with scope.enter() if is_enclosed else nullcontext():
             for phase in group:

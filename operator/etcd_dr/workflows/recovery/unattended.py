@@ -17,13 +17,13 @@ from etcd_dr.workflows.recovery.session import RecoverySession
 
 
 class _NoDialog(PlanningDialog):
-    def waiting_for(self, description: str) -> AbstractContextManager[None]:  # noqa: ARG002
+    def waiting_for(self, description: str) -> AbstractContextManager[None]:
         return nullcontext()
 
     def show_plan(self, plan: Plan) -> None:
         """The caller shows the plan after the checks."""
 
-    def ask_to_match_version(self, comparison: VersionComparison) -> bool:  # noqa: ARG002
+    def ask_to_match_version(self, comparison: VersionComparison) -> bool:
         return False
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import ClassVar
 
 from etcd_dr.domain.nodes.expectations import Expectations, ReprovisionProblem
-from etcd_dr.domain.platforms import load_implementation, platform_of_source
+from etcd_dr.domain.platforms import PlatformInterface, platform_of_source
 from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
 from etcd_dr.domain.snapshots.file_coverage import FileCoverage
 from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
@@ -43,8 +43,10 @@ class BackupContents:
     """The results of decrypting objects other than Secrets."""
 
 
-class ReprovisionCheck:
+class ReprovisionCheck(PlatformInterface):
     """A platform's check of whether blank machines can be set up from a backup. The default checks nothing."""
+
+    implemented_in = "workflows.{platform}.reprovision_check"
 
     config_maps: ClassVar[Sequence[bytes]] = ()
     """The key suffixes of the ConfigMaps in which the platform stores its settings."""
@@ -71,9 +73,7 @@ def with_reprovision_check(
     if not expects.is_kubernetes or dependencies.key_files is None:
         return expects
     try:
-        check = load_implementation(
-            platform_of_source(source), "reprovision_check", ReprovisionCheck, layer="workflows"
-        )
+        check = ReprovisionCheck.for_platform(platform_of_source(source))
         data = read_control_plane_data(database, dependencies.context, config_maps=check.config_maps)
         return check.run(expects, BackupContents(data, files, dependencies.key_files.read, etcd_version, trials))
     except Cancelled:

@@ -12,7 +12,7 @@ from shlex import quote
 from etcd_dr import boltdb
 from etcd_dr.domain.etcd_version import ETCDCTL_34_RESTORE_WARNING, EtcdVersion, manual_restore_command, restore_tool
 from etcd_dr.domain.nodes.distributions import K0S, K3S, RKE2, DistributionServer
-from etcd_dr.domain.snapshots.backup_rules import ManualRestore, get_backup_rules
+from etcd_dr.domain.snapshots.backup_rules import BackupRules, ManualRestore
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import Manifest, membership_options
 from etcd_dr.domain.snapshots.revision_bump import bump_for
@@ -80,7 +80,7 @@ def _platform_restore_command(
 ) -> ManualRestore | None:
     """Return the restore command of the platform or distribution, or None if etcd's own tools are used."""
     manifest = snapshot.manifest
-    if restore := get_backup_rules(manifest.source.platform).manual_restore(file):
+    if restore := BackupRules.for_platform(manifest.source.platform).manual_restore(file):
         return restore
     if "k0s_backup_" in (manifest.source.original_name or "") or (server is not None and server.distribution is K0S):
         return ManualRestore(

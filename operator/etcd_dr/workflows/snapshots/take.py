@@ -35,7 +35,7 @@ from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.snapshots.ancestry import Relation
-from etcd_dr.domain.snapshots.backup_rules import get_backup_rules
+from etcd_dr.domain.snapshots.backup_rules import BackupRules
 from etcd_dr.domain.snapshots.clones import CLONE_HINT, describe_clone
 from etcd_dr.domain.snapshots.key_files import find_key_file_problem
 from etcd_dr.domain.snapshots.manifest import ControlPlaneFilesFacts, KeyFileTrial, Manifest, SourceFacts
@@ -555,7 +555,7 @@ class _SnapshotRun:
         )
         members = member_list.members if member_list and member_list.members else received.status.members
         topology = topology_of(correct_members(members, self.misrecorded))
-        rules = get_backup_rules(request.platform)
+        rules = BackupRules.for_platform(request.platform)
         return Manifest(
             id=str(received.snapshot_id),
             cluster=self.dependencies.archive.cluster,

@@ -61,16 +61,16 @@ class _TalosApiMemberClient:
     def alarms(self) -> tuple[Alarm, ...]:
         return self.node.etcd_alarms(deadline=self.execution.limits.change_deadline)
 
-    def disarm(self, alarms: Sequence[Alarm]) -> None:  # noqa: ARG002 - Talos can only disarm all alarms
+    def disarm(self, alarms: Sequence[Alarm]) -> None:
         self.node.disarm_alarms(deadline=self.execution.limits.change_deadline)
 
     def remove(self, member_id: int) -> None:
         self.node.remove_member(member_id, deadline=self.execution.limits.change_deadline)
 
-    def pin(self, name: str) -> int | None:  # noqa: ARG002 - a node has only one member
+    def pin(self, name: str) -> int | None:
         return None
 
-    def defragment(self, member_id: int | None, *, deadline: float) -> None:  # noqa: ARG002 - as in `pin`
+    def defragment(self, member_id: int | None, *, deadline: float) -> None:
         self.node.defragment(deadline=deadline)
 
 

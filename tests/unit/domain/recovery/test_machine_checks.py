@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import yaml
 
-from etcd_dr.domain.kubeadm import machine_requirements as machine_checks
+from etcd_dr.domain.kubeadm import machine_requirements
 from etcd_dr.domain.kubeadm.settings import KubeadmSettings, replace_server
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.nodes.api_endpoint import parse_api_endpoint
@@ -52,50 +52,50 @@ def test_endpoint_must_lead_to_an_api_server(
     machine: KubeadmMachine, addresses: list[str] | None, is_refused: bool, message: str
 ) -> None:
     with failure(message):
-        machine_checks.check_endpoint(step(), machine, "api:6443", addresses=addresses, is_refused=is_refused)
+        machine_requirements.check_endpoint(step(), machine, "api:6443", addresses=addresses, is_refused=is_refused)
 
 
 def test_chooses_the_flag_then_the_setting_then_the_only_machine() -> None:
     configured = settings(controlPlaneEndpoint="api")
 
-    assert machine_checks.choose_endpoint(step(endpoint="new:443"), configured, port=6443) == "new:443"
-    assert machine_checks.choose_endpoint(step(), configured, port=6443) == "api:6443"
-    assert machine_checks.choose_endpoint(step(machines=(FIRST,)), settings(), port=8443) == "10.0.0.7:8443"
+    assert machine_requirements.choose_endpoint(step(endpoint="new:443"), configured, port=6443) == "new:443"
+    assert machine_requirements.choose_endpoint(step(), configured, port=6443) == "api:6443"
+    assert machine_requirements.choose_endpoint(step(machines=(FIRST,)), settings(), port=8443) == "10.0.0.7:8443"
 
 
 @pytest.mark.parametrize(("donor", "endpoint"), [("", "10.0.0.7:6443"), ("cp3", "10.0.0.1:6443")])
 def test_an_endpoint_at_a_lost_address_moves_only_if_no_node_has_survived(donor: str, endpoint: str) -> None:
     configured = settings(controlPlaneEndpoint="10.0.0.1")
 
-    assert machine_checks.choose_endpoint(step(donor=donor), configured, port=6443) == endpoint
+    assert machine_requirements.choose_endpoint(step(donor=donor), configured, port=6443) == endpoint
 
 
 @pytest.mark.parametrize(("version", "message"), [("3.5.9", ""), ("", "is not installed"), ("3.4.13", "cannot use")])
 def test_an_etcd_service_needs_a_binary_that_can_open_the_data(version: str, message: str) -> None:
     with failure(message):
-        machine_checks.check_etcd_program(step(), FIRST, "/usr/local/bin/etcd", version)
+        machine_requirements.check_etcd_program(step(), FIRST, "/usr/local/bin/etcd", version)
 
 
 def test_a_second_machine_requires_a_control_plane_endpoint() -> None:
     with pytest.raises(RecoveryError, match="no controlPlaneEndpoint"):
-        machine_checks.choose_endpoint(step(), settings(), port=6443)
+        machine_requirements.choose_endpoint(step(), settings(), port=6443)
 
 
 @pytest.mark.parametrize(("version", "message"), [("v1.34.0\n", ""), ("v1.35.0", "kubeadm v1.35.0"), ("", "kubeadm")])
 def test_kubeadm_must_have_the_minor_version_of_the_cluster(version: str, message: str) -> None:
     with failure(message):
-        machine_checks.check_kubeadm_version(FIRST, version, settings())
+        machine_requirements.check_kubeadm_version(FIRST, version, settings())
 
 
 @pytest.mark.parametrize(("tag", "message"), [("3.5.9-0", ""), ("3.6.5-0", ""), ("3.4.13-0", "3.4"), ("v3.7.0", "3.7")])
 def test_etcd_must_be_able_to_open_the_data(tag: str, message: str) -> None:
     with failure(message):
-        machine_checks.check_etcd_version(step(), FIRST, f"    image: mirror:5000/etcd:{tag}\n".encode())
+        machine_requirements.check_etcd_version(step(), FIRST, f"    image: mirror:5000/etcd:{tag}\n".encode())
 
 
 def test_rejects_the_name_of_a_worker() -> None:
     with pytest.raises(RecoveryError, match="already named cp2"):
-        machine_checks.check_names(step(), [NodeObject("cp1"), NodeObject("cp2")])
+        machine_requirements.check_names(step(), [NodeObject("cp1"), NodeObject("cp2")])
 
 
 @pytest.mark.parametrize(

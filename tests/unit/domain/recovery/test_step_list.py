@@ -10,7 +10,7 @@ from builders.planner_input import (
 )
 from etcd_dr.domain.kubeadm.kubernetes_plan import start_first_api_server
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.planning_rules import planning_rules
+from etcd_dr.domain.recovery.planning_rules import PlanningRules
 from etcd_dr.domain.recovery.step_list import StepList
 
 
@@ -33,7 +33,7 @@ def test_assigns_an_instruction_that_contains_a_colon_to_its_node() -> None:
 
 @pytest.mark.parametrize(("platform", "uses_given_reason"), [("static-pod", True), ("talos", False)])
 def test_compaction_keeps_its_own_explanation_on_talos(platform: str, uses_given_reason: bool) -> None:
-    plan = planning_rules(platform).step_list(cluster_with_quorum(platform=platform))
+    plan = PlanningRules.for_platform(platform).step_list(cluster_with_quorum(platform=platform))
 
     plan.free_space(plan.assessment.members, why="the database is full")
 

@@ -15,7 +15,7 @@ from etcd_dr.ports.control_plane import FencingNode, KubeletNode
 from etcd_dr.ports.kubeadm import KubeadmNode
 from etcd_dr.ports.pods import Volumes
 from etcd_dr.workflows.recovery.handlers import step_handlers
-from etcd_dr.workflows.recovery.platform_steps import StepHandler, platform_steps
+from etcd_dr.workflows.recovery.platform_steps import PlatformSteps, StepHandler
 
 
 def subclasses_of(base: type[steps.PlanStep]) -> set[type[steps.PlanStep]]:
@@ -79,7 +79,7 @@ def test_changes_to_a_node_can_be_undone(platform: str, step_type: type[steps.Pl
 
 @pytest.mark.parametrize("platform", PLATFORMS)
 def test_override_requires_the_same_protocol_as_the_usual_handler(platform: str) -> None:
-    for override in platform_steps(platform).overrides:
+    for override in PlatformSteps.for_platform(platform).overrides:
         assert override.requires is step_handlers("")[override.step_type].requires
 
 

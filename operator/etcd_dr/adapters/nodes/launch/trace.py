@@ -57,10 +57,10 @@ class UnreadableHost:
     def read_file(self, path: str) -> str | None:
         raise Untraceable(f"etcd-dr cannot read {path} in the container")
 
-    def find_script(self, command: LaunchCommand) -> tuple[str, str] | None:  # noqa: ARG002
+    def find_script(self, command: LaunchCommand) -> tuple[str, str] | None:
         return None
 
-    def read_profiles(self, home: str) -> str:  # noqa: ARG002
+    def read_profiles(self, home: str) -> str:
         raise Untraceable("etcd-dr cannot read the profile of the container's login shell")
 
 

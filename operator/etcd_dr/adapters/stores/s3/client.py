@@ -42,7 +42,7 @@ Most stores other than AWS ignore the region.
 class ServiceModelLoader(Loader):  # type: ignore[misc]  # botocore has no type annotations
     """A botocore model loader that lists the services without opening all 400 service directories."""
 
-    def list_available_services(self, type_name: str) -> list[str]:  # noqa: ARG002 - S3 and STS have all model types
+    def list_available_services(self, type_name: str) -> list[str]:
         return [service.name for directory in self.search_paths for service in Path(directory).glob("*/")]
 
 

@@ -16,7 +16,7 @@ from etcd_dr.domain.findings import FindingCode, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.platforms import load_findings
+from etcd_dr.domain.health.findings.platforms import PlatformFindings
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
 from etcd_dr.domain.members.observation import Certificate, CertificateRole, Observation
@@ -156,7 +156,9 @@ def _expiry_thresholds(check: ClusterCheck, certificate: Certificate) -> tuple[t
     if certificate.role is CertificateRole.CA:
         warning = thresholds.ca_warning_days
         critical = thresholds.ca_critical_days
-    share = load_findings(check.platform).expiry_warning_share(certificate, thresholds.certificate_lifetime_share)
+    share = PlatformFindings.for_platform(check.platform).expiry_warning_share(
+        certificate, thresholds.certificate_lifetime_share
+    )
     max_warning_days = share * (certificate.lifetime / _DAY)
     scale = min(1.0, max_warning_days / warning) if warning else 0.0
     return warning * scale * _DAY, critical * scale * _DAY
@@ -211,7 +213,9 @@ def file_validity(observation: HostsObservation, node: NodeReport) -> Iterator[R
             and not is_not_yet_valid
         ):
             continue
-        if load_findings(observation.platform).is_rotated_automatically(certificate) and remaining >= timedelta(0):
+        if PlatformFindings.for_platform(observation.platform).is_rotated_automatically(
+            certificate
+        ) and remaining >= timedelta(0):
             continue
         if is_not_yet_valid:
             problem = f"is not valid before {certificate.not_before:%Y-%m-%d %H:%M} UTC"

@@ -27,7 +27,7 @@ from etcd_dr.domain.health.findings import (
     store,
     upgrades,
 )
-from etcd_dr.domain.health.findings.platforms import load_findings
+from etcd_dr.domain.health.findings.platforms import PlatformFindings
 from etcd_dr.domain.health.findings.registry import RuleRegistry, rules_in
 from etcd_dr.domain.health.findings.rule import Rule
 from etcd_dr.domain.health.log_causes import CAUSES
@@ -40,7 +40,7 @@ from etcd_dr.domain.readiness.redundancy import evaluate_redundancy
 from etcd_dr.domain.readiness.verdict import Readiness, estimate_recovery_time, reprovision_status, select_reasons
 from etcd_dr.errors import AccessDenied
 
-_PLATFORMS = tuple(map(load_findings, PLATFORM_PACKAGES))
+_PLATFORMS = tuple(map(PlatformFindings.for_platform, PLATFORM_PACKAGES))
 
 
 def _collect_rules() -> Mapping[type, Sequence[Rule]]:
@@ -102,7 +102,7 @@ def evaluate(
     if isinstance(subject, UpgradeFacts | ReadinessFacts):
         return tuple(findings)
     if isinstance(subject, ControlPlaneObservation):
-        return worst_first(load_findings(subject.platform).merge_findings(subject, findings))
+        return worst_first(PlatformFindings.for_platform(subject.platform).merge_findings(subject, findings))
     for platform in _PLATFORMS:
         findings = platform.adapt_health_findings(subject, findings)
     return worst_first(findings)

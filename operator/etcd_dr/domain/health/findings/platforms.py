@@ -14,7 +14,7 @@ from etcd_dr.domain.health.findings.registry import RuleRegistry
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import NOT_PROBED, Certificate, ProbeResult
 from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
-from etcd_dr.domain.platforms import load_implementation
+from etcd_dr.domain.platforms import PlatformInterface
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,8 +26,10 @@ class EtcdSupervision:
     log_command: str
 
 
-class PlatformFindings:
+class PlatformFindings(PlatformInterface):
     """A platform's part in the findings, which `domain/<platform>/findings` implements."""
+
+    implemented_in = "domain.{platform}.findings"
 
     legacy_codes: ClassVar[tuple[FindingCode, ...]] = ()
     """The codes that no rule reports, but that `doctor --explain` accepts."""
@@ -69,7 +71,3 @@ class PlatformFindings:
     def is_rotated_automatically(self, certificate: HostCertificate) -> bool:
         """Return whether a certificate file is replaced shortly before it expires, so that no warning is needed."""
         return False
-
-
-def load_findings(platform: str) -> PlatformFindings:
-    return load_implementation(platform, "findings", PlatformFindings)

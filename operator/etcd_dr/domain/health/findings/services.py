@@ -17,7 +17,7 @@ from etcd_dr.domain.cluster import Alarm, Member
 from etcd_dr.domain.findings import EvidenceValue, FindingCode, Severity
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.platforms import load_findings
+from etcd_dr.domain.health.findings.platforms import PlatformFindings
 from etcd_dr.domain.health.findings.rule import RuleMatch
 from etcd_dr.domain.health.log_causes import (
     CAUSES,
@@ -136,7 +136,7 @@ _MIN_REPORTED_RESTARTS = 3
     ),
 )
 def etcd_down(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
-    supervision = load_findings(observation.platform).etcd_supervision(node)
+    supervision = PlatformFindings.for_platform(observation.platform).etcd_supervision(node)
     if node.is_running is None or not supervision.should_run:
         return
     attempts = node.restart_count
