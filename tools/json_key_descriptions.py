@@ -32,7 +32,7 @@ from etcd_dr.domain.readiness.reprovision import ReprovisionAnswer
 from etcd_dr.domain.readiness.verdict import ReadinessVerdict
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from etcd_dr.domain.recovery.journal import RecoveryState
+from etcd_dr.domain.recovery.execution.journal import RecoveryState
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.snapshot import DataPresence
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult

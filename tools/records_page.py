@@ -21,7 +21,7 @@ from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger
 from etcd_dr.domain.keys.undo import UndoOutcome, UndoRecord
 from etcd_dr.domain.nodes.expectations import Expectations
-from etcd_dr.domain.recovery.journal import JournalEntry, RecoveryLock
+from etcd_dr.domain.recovery.execution.journal import JournalEntry, RecoveryLock
 from etcd_dr.domain.snapshots.catalog import (
     Attestation,
     AwaitedSnapshot,

@@ -35,7 +35,7 @@ from bench.s3_store import s3_store
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.config.stores.s3 import S3Section
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.report import RecoveryReport
+from etcd_dr.domain.recovery.reporting.report import RecoveryReport
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.external_backups.import_file import ImportRequest, import_file
 from etcd_dr.workflows.transfer import fetch_snapshot

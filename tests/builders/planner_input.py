@@ -10,8 +10,8 @@ from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
-from etcd_dr.domain.recovery.quorum_status import assess_quorum
-from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.recovery.inspection.quorum_status import assess_quorum
+from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.recovery.steps import PlanStep
 
 StepT = TypeVar("StepT", bound=PlanStep)

@@ -25,7 +25,7 @@ from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.assessment import UserDeclaration
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, PlanOptions
-from etcd_dr.domain.recovery.journal import JournalEntry
+from etcd_dr.domain.recovery.execution.journal import JournalEntry
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.catalog import ClusterMarker
 from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL, TopologyMember
@@ -34,9 +34,9 @@ from etcd_dr.domain.stored_membership import RaftMembers, StoredMembers
 from etcd_dr.ports.context import Pause
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 from etcd_dr.workflows.journal.store import StoreJournal
-from etcd_dr.workflows.recovery.assess import AssessmentResult, AssessPorts, CompareMembers, assess_cluster
-from etcd_dr.workflows.recovery.past_recoveries import JournalSource
-from etcd_dr.workflows.recovery.plan import PlanAuthor
+from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult, AssessPorts, CompareMembers, assess_cluster
+from etcd_dr.workflows.recovery.inspection.past_recoveries import JournalSource
+from etcd_dr.workflows.recovery.planning.proposal import PlanAuthor
 from fakes.catalog import State, snapshot
 from fakes.control_plane import NODE_TYPES, FakeControlPlane, FakeData, FakeNode
 from fakes.etcd import FakeCluster, FakeMember, named_member

@@ -14,11 +14,11 @@ from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.recovery.assessment import MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.report import unrecovered_members
+from etcd_dr.domain.recovery.reporting.report import unrecovered_members
 from etcd_dr.domain.recovery.steps import PlanStep
 from etcd_dr.errors import NothingPossible, UsageError
-from etcd_dr.workflows.recovery.assess import AssessmentResult
-from etcd_dr.workflows.recovery.plan import PlanAuthor, plan_recovery, propose_recovery
+from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult
+from etcd_dr.workflows.recovery.planning.proposal import PlanAuthor, plan_recovery, propose_recovery
 
 StepT = TypeVar("StepT", bound=PlanStep)
 Phase = list[tuple[str, str]]

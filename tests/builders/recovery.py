@@ -28,12 +28,12 @@ from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.etcd import LaunchConfig
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import NO_MISSING_FILES, Candidate, MissingControlPlaneFiles, RecoveryMethod
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
-from etcd_dr.domain.recovery.losses import Loss
-from etcd_dr.domain.recovery.new_cluster import expected_ids
+from etcd_dr.domain.recovery.data_loss.losses import Loss
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts, PlanOrigin, extract_plan_facts
-from etcd_dr.domain.recovery.planner import build_plan
-from etcd_dr.domain.recovery.situation import RecoverySituation
+from etcd_dr.domain.recovery.planning.new_cluster import expected_ids
+from etcd_dr.domain.recovery.planning.planner import build_plan
+from etcd_dr.domain.recovery.planning.situation import RecoverySituation
 from etcd_dr.errors import Cancelled, EtcdDrError, StepFailed
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.programs import MemberRestoreRequest
@@ -43,8 +43,8 @@ from etcd_dr.workflows.control_plane_files import ControlPlaneFileRequest
 from etcd_dr.workflows.copies.outcome import CopyDestination
 from etcd_dr.workflows.copies.snapshots import copy_snapshots
 from etcd_dr.workflows.journal.store import MirroredJournal, OnEntry, StoreJournal
-from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
-from etcd_dr.workflows.recovery.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
+from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
+from etcd_dr.workflows.recovery.steps.execution import RecoveryLimits, RecoveryPorts
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from fakes.clock import START_TIME
 from fakes.control_plane import NODE_TYPES, FakeControlPlane, FakeData, FakeNode

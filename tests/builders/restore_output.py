@@ -24,18 +24,18 @@ from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.result_pages import outcome_page
 from etcd_dr.cli.recovery.terminal_dialog import TerminalDialog
 from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryState
-from etcd_dr.domain.recovery.method_choice import RecoveryChoice
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, RecoveryState
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.report import compose_report
+from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
+from etcd_dr.domain.recovery.reporting.report import compose_report
 from etcd_dr.errors import EtcdDrError, NothingPossible
 from etcd_dr.workflows.recovery.check_results import CheckResults
-from etcd_dr.workflows.recovery.checked_plan import make_plan
+from etcd_dr.workflows.recovery.checks.checked_plan import make_plan
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
-from etcd_dr.workflows.recovery.drafting import PlanDraft
+from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome
 from etcd_dr.workflows.recovery.method_selection import choose_method, inspect_cluster
-from etcd_dr.workflows.recovery.overview import RecoveryOverview
-from etcd_dr.workflows.recovery.run import RecoveryOutcome
+from etcd_dr.workflows.recovery.planning.drafting import PlanDraft
+from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
 
 Reassess = Callable[[RecoveryChoice], PlanningResult]
 """Assesses the cluster with the member states that the user has declared."""

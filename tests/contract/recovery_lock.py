@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.domain.recovery.journal import RecoveryLock
+from etcd_dr.domain.recovery.execution.journal import RecoveryLock
 from etcd_dr.errors import RecoveryLocked
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.workflows.archive import Archive

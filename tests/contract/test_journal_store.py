@@ -12,7 +12,7 @@ import pytest
 from builders.recovery import make_empty_plan
 from etcd_dr.adapters.journal import DirectoryJournal
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
 from etcd_dr.errors import Busy, JournalDamaged, ManifestVersionUnknown, UsageError
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.workflows.archive import Archive

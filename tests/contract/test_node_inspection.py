@@ -28,7 +28,7 @@ from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, MemberVerdict, NodeInspection
-from etcd_dr.domain.recovery.assessor import assess
+from etcd_dr.domain.recovery.inspection.assessor import assess
 from etcd_dr.errors import NodeDenied, NodeUnreachable
 from fakes.bolt_file import BoltFile
 from fakes.clock import START_TIME

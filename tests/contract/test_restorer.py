@@ -16,7 +16,7 @@ from etcd_dr.adapters.etcd_programs import InstalledPrograms
 from etcd_dr.adapters.restorer import EtcdutlRestorer
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.recovery.new_cluster import expected_ids
+from etcd_dr.domain.recovery.planning.new_cluster import expected_ids
 from etcd_dr.errors import Cancelled, FileUnreadable, LocalStorageFull, SnapshotDamaged, ToolMissing, UsageError
 from etcd_dr.ports.programs import MemberRestoreRequest, Restorer
 from fakes.restorer import DAMAGED, FakeRestorer

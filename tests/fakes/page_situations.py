@@ -7,7 +7,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from etcd_dr.domain.members.observation import Observation, ProbeResult
-from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
+from etcd_dr.domain.recovery.execution.status import MonitoredRecovery, MonitoredRecoveryState
 from etcd_dr.errors import Failure
 from etcd_dr.operator.status import ClusterState
 from fakes.observations import with_unreachable, without_quorum

@@ -10,12 +10,12 @@ from builders.planning_result import PlanningResult
 from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
-from etcd_dr.domain.recovery.past_failures import DataFault
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.planning.past_failures import DataFault
 from etcd_dr.domain.talos.steps import TalosAwaitMembers, TalosVerifyCluster
 from etcd_dr.errors import EtcdDrError, SnapshotDamaged, VerificationFailed
-from etcd_dr.workflows.recovery.promises import ReportedHash, check_members_agree
+from etcd_dr.workflows.recovery.steps.promises import ReportedHash, check_members_agree
 from model.observation import Journal, ModelHarness, data_hash
 from model.outcomes import MACHINE_NAMES, Outcome, run
 from model.talos_observation import TalosHarness

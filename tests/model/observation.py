@@ -11,9 +11,9 @@ from builders.planning import CLUSTER_ID, LogLine, PlanningHarness
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.recovery.assessment import AssessmentInput, DataComparison, MemberAssessment
-from etcd_dr.domain.recovery.journal import JournalEntry
+from etcd_dr.domain.recovery.execution.journal import JournalEntry
+from etcd_dr.domain.recovery.inspection.record_differences import RecordDifference, RecordEvidence, judge_differences
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.record_differences import RecordDifference, RecordEvidence, judge_differences
 from fakes.control_plane import FakeData
 from model.truth import END_OF_TIME, ORIGINAL, OTHER_CLUSTER, Backup, Damage, Data, Machine, Process, World
 

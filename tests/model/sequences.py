@@ -17,9 +17,9 @@ from builders.restore_output import confirmed_plan
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
-from etcd_dr.domain.recovery.method_choice import RecoveryChoice
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL
@@ -29,7 +29,7 @@ from etcd_dr.errors import ForeignCluster, NothingPossible
 from etcd_dr.hints import hint_commands
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.journal.store import StoreJournal
-from etcd_dr.workflows.recovery.plan import PlanAuthor
+from etcd_dr.workflows.recovery.planning.proposal import PlanAuthor
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.take import RECOVERY_REASON
 from fakes.control_plane import FakeData

@@ -15,8 +15,8 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.talos.node_state import DATABASE_FILE
 from etcd_dr.domain.talos.steps import config_steps
 from etcd_dr.ports.programs import MemberRestoreRequest
-from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
-from etcd_dr.workflows.recovery.run import RecoveryOutcome, run_plan
+from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome, run_plan
+from etcd_dr.workflows.recovery.steps.execution import RecoveryLimits, RecoveryPorts
 from etcd_dr.workflows.talos.access import TalosAccess
 from fakes.member_log import MemberLogFile, bytes_field, varint_field, wal_frame
 from fakes.restorer import FakeRestorer

@@ -23,9 +23,9 @@ from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, PlanOptions
 from etcd_dr.domain.talos import node_state as talos
 from etcd_dr.workflows.control_plane_files import ControlPlaneFileRequest
 from etcd_dr.workflows.journal.store import StoreJournal
-from etcd_dr.workflows.recovery.assess import AssessPorts, assess_cluster
-from etcd_dr.workflows.recovery.past_recoveries import JournalSource
-from etcd_dr.workflows.recovery.plan import PlanAuthor
+from etcd_dr.workflows.recovery.inspection.assess import AssessPorts, assess_cluster
+from etcd_dr.workflows.recovery.inspection.past_recoveries import JournalSource
+from etcd_dr.workflows.recovery.planning.proposal import PlanAuthor
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from etcd_dr.workflows.talos.assess import TalosEvidenceReader

@@ -20,7 +20,7 @@ import pytest
 from builders.recovery import make_empty_plan
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, entry_name
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, entry_name
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import EtcdDrError, StoreUnreachable
 from etcd_dr.ports.object_store import StoreEntry

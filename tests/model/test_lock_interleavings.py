@@ -17,7 +17,7 @@ import pytest
 
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.recovery.journal import RecoveryLock
+from etcd_dr.domain.recovery.execution.journal import RecoveryLock
 from etcd_dr.errors import (
     ObjectExists,
     ObjectLocked,

@@ -75,7 +75,7 @@ def run_now(task: Callable[[], object]) -> Future[object]:
 @pytest.fixture
 def assess_without_threads(monkeypatch: pytest.MonkeyPatch) -> None:
     """Run the queries of an assessment one after another, which is faster. No query of the model can hang."""
-    monkeypatch.setattr("etcd_dr.workflows.recovery.assess.start_task", run_now)
+    monkeypatch.setattr("etcd_dr.workflows.recovery.inspection.assess.start_task", run_now)
     monkeypatch.setattr("etcd_dr.concurrency.UniqueTasks.start", lambda _tasks, _name, task: run_now(task))
 
 

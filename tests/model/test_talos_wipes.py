@@ -15,11 +15,11 @@ import pytest
 
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.journal import RecoveryState
+from etcd_dr.domain.recovery.execution.journal import RecoveryState
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.talos import node_state as talos
 from etcd_dr.errors import EtcdDrError, EtcdError, SnapshotDamaged
-from etcd_dr.workflows.recovery.handlers import step_handlers
+from etcd_dr.workflows.recovery.steps.handlers import step_handlers
 from model.talos_execution import TalosExecution
 from model.talos_observation import SECRETS, etcd_spec, machine_config
 from model.talos_order import CHECKS, IRREVERSIBLE, OTHERS

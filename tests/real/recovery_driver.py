@@ -30,8 +30,8 @@ from etcd_dr.domain.cluster import MemberStatus, format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, UserDeclaration
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, RecoveryMethod
-from etcd_dr.domain.recovery.journal import JournalProgress, RecoveryState, StepFacts
-from etcd_dr.domain.recovery.losses import Loss
+from etcd_dr.domain.recovery.data_loss.losses import Loss
+from etcd_dr.domain.recovery.execution.journal import JournalProgress, RecoveryState, StepFacts
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.steps import AwaitCluster
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -40,10 +40,10 @@ from etcd_dr.ports.etcd import EtcdMember
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 from etcd_dr.workflows.journal.store import OnEntry, StoreJournal
-from etcd_dr.workflows.recovery.assess import AssessmentResult, AssessPorts, assess_cluster
-from etcd_dr.workflows.recovery.execution import RecoveryPorts
-from etcd_dr.workflows.recovery.plan import PlanAuthor, current_plan_facts, plan_recovery, propose_recovery
-from etcd_dr.workflows.recovery.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
+from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
+from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult, AssessPorts, assess_cluster
+from etcd_dr.workflows.recovery.planning.proposal import PlanAuthor, current_plan_facts, plan_recovery, propose_recovery
+from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
 from fakes.etcd_section import etcd_section
 from real.elections import retry_during_election
 from real.local_nodes import LocalNodes

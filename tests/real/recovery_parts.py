@@ -13,7 +13,7 @@ from etcd_dr.adapters.restorer import EtcdutlRestorer
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.workflows.journal.store import MirroredJournal, StoreJournal
-from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
+from etcd_dr.workflows.recovery.steps.execution import RecoveryLimits, RecoveryPorts
 from fakes.toolset import FakeToolset
 from real.snapshot_harness import LiveSnapshotHarness
 

@@ -15,7 +15,7 @@ import pytest
 
 from builders.repetition import repeated_statements
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.recovery.journal import RecoveryLock
+from etcd_dr.domain.recovery.execution.journal import RecoveryLock
 from real.etcd_command_line import poll_health
 from real.local_nodes import LocalNodes, TerminalSession
 from real.peers.local_cluster import LocalCluster, find_etcd_binaries

@@ -19,7 +19,7 @@ import pytest
 from etcd_dr.adapters.programs import free_ports
 from etcd_dr.domain.recovery.assessment import UserDeclaration
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.journal import RecoveryState
+from etcd_dr.domain.recovery.execution.journal import RecoveryState
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import HandsNeeded, NothingPossible
 from etcd_dr.hints import hint

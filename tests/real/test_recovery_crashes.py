@@ -19,7 +19,7 @@ import pytest
 
 from builders.recovery import expected_entry_count
 from etcd_dr import boltdb
-from etcd_dr.domain.recovery.journal import RecoveryState, plan_document
+from etcd_dr.domain.recovery.execution.journal import RecoveryState, plan_document
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.workflows.journal.lock import read_lock
 from real.peers.local_cluster import LocalCluster

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.domain.recovery.journal import RecoveryState
+from etcd_dr.domain.recovery.execution.journal import RecoveryState
 from etcd_dr.errors import StepFailed
 from real.peers.control_planes import RunningControlPlane
 from real.recovery_driver import RecoveryDriver, expecting_another_cluster

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.domain.recovery.journal import parse_plan_file
+from etcd_dr.domain.recovery.execution.journal import parse_plan_file
 from etcd_dr.workflows.changes.read import read_change_log
 from fakes.polling import eventually
 from real.operator_process import OperatorUnderTest

@@ -8,9 +8,9 @@ from itertools import takewhile
 import pytest
 
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.journal import parse_plan_file
+from etcd_dr.domain.recovery.execution.journal import parse_plan_file
 from etcd_dr.errors import NodeFault
-from etcd_dr.workflows.recovery.handlers import step_handlers
+from etcd_dr.workflows.recovery.steps.handlers import step_handlers
 from real.local_nodes import LocalNodes
 
 pytestmark = pytest.mark.suite("recovery")

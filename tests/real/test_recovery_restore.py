@@ -13,8 +13,8 @@ from builders.recovery import after_step
 from etcd_dr.adapters.processes import etcd_data_dir_matcher, find_process
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.journal import RecoveryState
-from etcd_dr.domain.recovery.new_cluster import expected_ids
+from etcd_dr.domain.recovery.execution.journal import RecoveryState
+from etcd_dr.domain.recovery.planning.new_cluster import expected_ids
 from etcd_dr.errors import EtcdError, StepFailed
 from real.peers.local_cluster import EtcdProcess, LocalCluster
 from real.recovery_driver import RecoveryDriver, expecting_another_cluster

@@ -15,7 +15,7 @@ import pytest
 
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.config.stores.section import StoreSection
-from etcd_dr.domain.recovery.journal import RecoveryLock
+from etcd_dr.domain.recovery.execution.journal import RecoveryLock
 from etcd_dr.wiring.stores import layout_of, open_store
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log

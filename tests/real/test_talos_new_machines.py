@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.workflows.recovery import handlers
+from etcd_dr.workflows.recovery.steps import handlers
 from real.peers.talos.generation import document, installer_image, static_address, unattended_install
 from real.peers.talos.kubernetes_data import write_kubernetes_data
 from real.peers.talos.maintenance import BlankMachine

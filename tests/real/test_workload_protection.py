@@ -12,12 +12,12 @@ import pytest
 
 from builders.workloads import DELETING, SYSTEM_NAMESPACES, claim, entry, key_of, make, node, volume
 from etcd_dr.domain.operator.recovery_requests import plan_fields
-from etcd_dr.domain.recovery.journal import parse_plan_file
+from etcd_dr.domain.recovery.execution.journal import parse_plan_file
 from etcd_dr.domain.recovery.steps import PlaceData
 from etcd_dr.errors import NodeError
-from etcd_dr.workflows.recovery import compare_workloads, workload_step
-from etcd_dr.workflows.recovery.execution import RecoveryLimits
-from etcd_dr.workflows.recovery.handlers import step_handlers
+from etcd_dr.workflows.recovery.steps import compare_workloads, workload_step
+from etcd_dr.workflows.recovery.steps.execution import RecoveryLimits
+from etcd_dr.workflows.recovery.steps.handlers import step_handlers
 from real.local_nodes import LocalNodes
 from scenarios.documented_json import differences, examples
 

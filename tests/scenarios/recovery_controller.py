@@ -24,8 +24,8 @@ from etcd_dr.domain.operator.recovery_requests import details_of
 from etcd_dr.domain.operator.requests import RequestKind, RequestPhase, RequestResource
 from etcd_dr.domain.recovery.assessment import AssessmentInput, UserDeclaration
 from etcd_dr.domain.recovery.candidate import PlanOptions
-from etcd_dr.domain.recovery.method_choice import RecoveryChoice
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
 from etcd_dr.errors import IdentityMissing
 from etcd_dr.operator.metrics import REQUEST_COUNTERS, Counters
 from etcd_dr.operator.recoveries import RecoveryController
@@ -34,12 +34,12 @@ from etcd_dr.operator.status import StatusBoard
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.operator import RequestApi, Term
 from etcd_dr.wiring.session_dependencies import ConfiguredSessionDependencies
-from etcd_dr.workflows.recovery.assess import AssessmentResult
-from etcd_dr.workflows.recovery.drafting import PlanDraft
-from etcd_dr.workflows.recovery.execution import RecoveryPorts
-from etcd_dr.workflows.recovery.overview import RecoveryOverview
-from etcd_dr.workflows.recovery.plan import propose_recovery
+from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult
+from etcd_dr.workflows.recovery.planning.drafting import PlanDraft
+from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
+from etcd_dr.workflows.recovery.planning.proposal import propose_recovery
 from etcd_dr.workflows.recovery.session import RecoverySession
+from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
 from fakes.control_plane import FakeNode
 from fakes.leadership import FakeLeadership
 from fakes.polling import eventually

@@ -12,13 +12,13 @@ from typing import Any
 from builders.environment import FakeEnvironment
 from etcd_dr.adapters.journal import DirectoryJournal, LocalWorkDirectories
 from etcd_dr.adapters.local_files import AtomicFileSink
-from etcd_dr.domain.recovery.journal import StepFacts, parse_plan_file
+from etcd_dr.domain.recovery.execution.journal import StepFacts, parse_plan_file
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.talos import node_state as talos
 from etcd_dr.workflows.journal.store import JournalRecorder
-from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryLimits, RecoveryPorts
-from etcd_dr.workflows.recovery.run import RecoveryOutcome, run_plan
+from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome, run_plan
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution, RecoveryLimits, RecoveryPorts
 from etcd_dr.workflows.talos.access import TalosAccess
 from fakes.talos import FakeFleet, FakeTalosNode
 

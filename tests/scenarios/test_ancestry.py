@@ -9,7 +9,7 @@ import pytest
 
 from builders.operator import OperatorHarness
 from etcd_dr.domain.recovery.candidate import PlanOptions
-from etcd_dr.domain.recovery.history_choice import plausible_histories
+from etcd_dr.domain.recovery.planning.history_choice import plausible_histories
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.ancestry import Ancestry, ForkCause, Relation
 from etcd_dr.domain.snapshots.snapshot import Snapshot

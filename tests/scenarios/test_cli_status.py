@@ -15,7 +15,7 @@ from builders.repetition import repeated_statements
 from builders.status_screen import assert_fits_one_screen
 from etcd_dr.adapters.journal import DirectoryJournal
 from etcd_dr.cli.snapshot_facts import SnapshotFactsReader
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.hints import hint_commands
 from etcd_dr.workflows.health.check_health import HealthMonitor

@@ -20,7 +20,7 @@ from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.copies.outcome import CopyDestination
 from etcd_dr.workflows.copies.sync import sync_store
 from etcd_dr.workflows.markers import read_combined_marker
-from etcd_dr.workflows.recovery.registration import register_cluster_id
+from etcd_dr.workflows.recovery.steps.registration import register_cluster_id
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.claim import claim_prefix
 from etcd_dr.workflows.snapshots.index import update_index

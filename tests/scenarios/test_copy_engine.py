@@ -12,7 +12,7 @@ import pytest
 from builders.recovery import make_empty_plan
 from etcd_dr.adapters.control_plane_files import LocalControlPlaneFileSource
 from etcd_dr.config.cluster import ChangeLogSection, ControlPlaneFilesSection
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.errors import ForeignCluster, ObjectLocked, SnapshotDamaged, StoreDenied, StoreUnreachable

@@ -18,7 +18,7 @@ from etcd_dr.domain.defragmentation import Defragmentation, MaintenanceRecord
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.maintenance.plan import DefragmentationBlockReason, NodeLimits
 from etcd_dr.domain.members.observation import MemberMetrics
-from etcd_dr.domain.recovery.journal import RecoveryLock
+from etcd_dr.domain.recovery.execution.journal import RecoveryLock
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import Cancelled, MemberTimeout, MemberUnreachable, StoreUnreachable
 from etcd_dr.ports.context import Context

@@ -23,7 +23,7 @@ from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
 from etcd_dr.domain.readiness.kit import KitArchive, KitFacts, KitFile
 from etcd_dr.domain.readiness.recovery_page import render_recovery_page
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.recovery.journal import RecoveryLock
+from etcd_dr.domain.recovery.execution.journal import RecoveryLock
 from etcd_dr.domain.snapshots.keys import NO_KEYS, AvailableKeys, needed_keys
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, TopologyMember
 from etcd_dr.domain.snapshots.snapshot import Snapshot

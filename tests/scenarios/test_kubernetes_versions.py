@@ -28,12 +28,12 @@ from etcd_dr.domain.nodes.expectations import ControlPlaneFacts, Expectations, R
 from etcd_dr.domain.nodes.installation import KUBELET_CONFIG_FILE, UpgradeBackup
 from etcd_dr.domain.nodes.report import NodeReport, UnitState
 from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, MemberVerdict, QuorumStatus
-from etcd_dr.domain.recovery.blockers import check_environment, check_findings
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.check_rules import needs_by_node
-from etcd_dr.domain.recovery.journal import RecoveryState
+from etcd_dr.domain.recovery.checks.blockers import check_environment, check_findings
+from etcd_dr.domain.recovery.checks.platform import needs_by_node
+from etcd_dr.domain.recovery.checks.version_plan import with_version_choice
+from etcd_dr.domain.recovery.execution.journal import RecoveryState
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.version_plan import with_version_choice
 from etcd_dr.domain.retention.policy import RetentionPolicy, decide_retention
 from etcd_dr.domain.snapshots.selection import AtTime, parse_selector
 from etcd_dr.domain.snapshots.version_changes import with_manifest_versions
@@ -42,10 +42,10 @@ from etcd_dr.hints import hint_commands
 from etcd_dr.ports.control_plane import POD_NOT_STARTED
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.kubeadm.checks import KubeadmChecks
-from etcd_dr.workflows.recovery.assess import AssessmentResult
-from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
-from etcd_dr.workflows.recovery.plan import PlanAuthor, plan_recovery, propose_recovery, read_log
-from etcd_dr.workflows.recovery.version_survey import compare_versions
+from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult
+from etcd_dr.workflows.recovery.planning.log_reader import RecoveryLogReader
+from etcd_dr.workflows.recovery.planning.proposal import PlanAuthor, plan_recovery, propose_recovery, read_log
+from etcd_dr.workflows.recovery.planning.version_survey import compare_versions
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from fakes.catalog import catalog_of, daily_snapshots, with_manifest

@@ -16,7 +16,7 @@ from etcd_dr.config.cluster import ChangeLogSection, MassDeletionSection, Retent
 from etcd_dr.domain.changes.recording import RecordingState
 from etcd_dr.domain.maintenance.plan import DefragmentationBlockReason
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.recovery.journal import RecoveryLock
+from etcd_dr.domain.recovery.execution.journal import RecoveryLock
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import StoreDenied, StoreError, StoreFull, StoreMisconfigured, StoreUnreachable

@@ -10,9 +10,9 @@ from prometheus_client import generate_latest
 from builders.operator import OperatorHarness
 from builders.recovery import ALICE, RecoveryHarness
 from etcd_dr.domain.operator.notifications import collect_conditions
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, RecoveryLock
+from etcd_dr.domain.recovery.execution.status import MonitoredRecovery, MonitoredRecoveryState
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
 from etcd_dr.errors import StoreDenied
 from etcd_dr.workflows.journal.lock import acquire_lock
 

@@ -24,7 +24,7 @@ from etcd_dr.domain import layout as layout_module
 from etcd_dr.domain.defragmentation import MaintenanceRecord
 from etcd_dr.domain.external_backups.ledger import LEDGER_NAME, ExternalBackupLedger
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.errors import ObjectLocked, StoreDenied
 from etcd_dr.workflows.clusters import read_marker

@@ -11,10 +11,10 @@ import pytest
 
 from builders.recovery import RecoveryHarness
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, StepFacts, entry_name
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, StepFacts, entry_name
 from etcd_dr.domain.recovery.stored_steps import Step
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.handlers import step_handlers
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps.handlers import step_handlers
 from fakes.durability import DurabilityTracker
 
 

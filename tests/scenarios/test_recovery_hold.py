@@ -13,7 +13,7 @@ from builders.command_line import CommandLine
 from builders.recovery import ALICE, RecoveryHarness
 from etcd_dr.domain.recovery.plan import PlanFacts
 from etcd_dr.errors import NodeUnreachable, OwnerActive, PlanStale
-from etcd_dr.workflows.recovery.run import run_plan
+from etcd_dr.workflows.recovery.execution.run import run_plan
 
 
 @pytest.fixture

@@ -14,8 +14,8 @@ import pytest
 
 from builders.recovery import BOB, RecoveryHarness, expected_entry_count
 from etcd_dr.adapters.journal import DirectoryJournal
-from etcd_dr.domain.recovery.journal import JournalEntry, JournalProgress, RecoveryState
-from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
+from etcd_dr.domain.recovery.execution.journal import JournalEntry, JournalProgress, RecoveryState
+from etcd_dr.workflows.recovery.steps.execution import RecoveryLimits, RecoveryPorts
 
 
 @pytest.fixture(

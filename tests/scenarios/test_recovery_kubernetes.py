@@ -15,12 +15,12 @@ from etcd_dr.cli.output import Screen, draw
 from etcd_dr.cli.recovery.result_pages import outcome_page
 from etcd_dr.domain.objects.relaxed_webhooks import RelaxedConfiguration
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from etcd_dr.domain.recovery.journal import EntryKind
+from etcd_dr.domain.recovery.execution.journal import EntryKind
 from etcd_dr.domain.stale_state import BlockingWebhook
 from etcd_dr.errors import ApiDenied, ApiUnreachable, NoUsableMember
 from etcd_dr.ports.kubernetes import LeaderLease, ServiceWebhook
-from etcd_dr.workflows.recovery import cluster_steps
-from etcd_dr.workflows.recovery.run import RecoveryOutcome
+from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome
+from etcd_dr.workflows.recovery.steps import cluster_steps
 from fakes.etcd_database import EtcdDatabase
 from fakes.kubernetes import FakeKubernetes
 

@@ -7,10 +7,10 @@ from collections.abc import Callable
 import pytest
 
 from builders.recovery import RecoveryHarness
-from etcd_dr.domain.recovery.journal import RecoveryState
+from etcd_dr.domain.recovery.execution.journal import RecoveryState
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import UsageError
-from etcd_dr.workflows.recovery.run import RecoveryOutcome
+from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome
 from fakes.control_plane import NODE_TYPES
 
 

@@ -11,8 +11,8 @@ from builders.planning import ALL_MEMBERS, PlanningHarness
 from builders.recovery import NODES, RecoveryHarness
 from etcd_dr.cli.output import Screen
 from etcd_dr.cli.recovery.progress import RecoveryProgressPrinter
-from etcd_dr.domain.recovery.journal import EntryKind
-from etcd_dr.domain.recovery.phases import group_into_phases
+from etcd_dr.domain.recovery.execution.journal import EntryKind
+from etcd_dr.domain.recovery.execution.phases import group_into_phases
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import ApiDenied, ApiUnreachable, KubernetesError
 from fakes.control_plane import NODE_TYPES

@@ -6,9 +6,9 @@ import pytest
 
 from builders.recovery import NODES, RecoveryHarness, after_step
 from etcd_dr.domain.recovery.assessment import QuorumStatus
-from etcd_dr.domain.recovery.journal import RecoveryState
-from etcd_dr.domain.recovery.past_failures import DataFault, PastRecovery
+from etcd_dr.domain.recovery.execution.journal import RecoveryState
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.planning.past_failures import DataFault, PastRecovery
 from etcd_dr.hints import hint_commands
 from fakes.etcd import named_member
 from fakes.etcd_database import EtcdDatabase

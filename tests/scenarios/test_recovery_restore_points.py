@@ -22,21 +22,21 @@ from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.journal import JournalProgress, RecoveryState, parse_plan_file, plan_document
-from etcd_dr.domain.recovery.method_choice import NO_CHOICE, RecoveryChoice
+from etcd_dr.domain.recovery.execution.journal import JournalProgress, RecoveryState, parse_plan_file, plan_document
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.planning.method_choice import NO_CHOICE, RecoveryChoice
 from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, TakeSnapshot
 from etcd_dr.domain.snapshots.selection import AtTime, parse_selector
 from etcd_dr.errors import Cancelled, IdentityMissing, UsageError
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.workflows.changes.read import read_change_log
-from etcd_dr.workflows.recovery.assess import AssessmentResult
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
-from etcd_dr.workflows.recovery.drafting import PlanDraft
-from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
-from etcd_dr.workflows.recovery.overview import RecoveryOverview
-from etcd_dr.workflows.recovery.plan import PlanAuthor, plan_recovery, propose_recovery, read_log
-from etcd_dr.workflows.recovery.workload_preview import preview_workloads
+from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult
+from etcd_dr.workflows.recovery.planning.drafting import PlanDraft
+from etcd_dr.workflows.recovery.planning.log_reader import RecoveryLogReader
+from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
+from etcd_dr.workflows.recovery.planning.proposal import PlanAuthor, plan_recovery, propose_recovery, read_log
+from etcd_dr.workflows.recovery.planning.workload_preview import preview_workloads
 from fakes.change_log import with_log_comparison
 from fakes.changes import RecordedLog
 from fakes.codec import FakeEncoder

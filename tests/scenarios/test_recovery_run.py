@@ -13,7 +13,7 @@ import pytest
 from builders.readiness import readiness_facts
 from builders.recovery import ALICE, BOB, NODES, RecoveryHarness, after_step
 from etcd_dr.domain.health.findings.evaluation import evaluate_readiness
-from etcd_dr.domain.recovery.journal import EntryKind, RecoveryLock, RecoveryState
+from etcd_dr.domain.recovery.execution.journal import EntryKind, RecoveryLock, RecoveryState
 from etcd_dr.domain.recovery.plan import PlanFacts
 from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.errors import (
@@ -36,7 +36,7 @@ from etcd_dr.ports.codec import Encoder
 from etcd_dr.workflows.clusters import read_marker
 from etcd_dr.workflows.journal.lock import acquire_lock
 from etcd_dr.workflows.journal.status import read_recoveries, read_recovery
-from etcd_dr.workflows.recovery.run import abort_recovery, run_plan
+from etcd_dr.workflows.recovery.execution.run import abort_recovery, run_plan
 from etcd_dr.workflows.recovery.toolset import RecoveryToolset
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from fakes.signers import SigningUser, make_signatures

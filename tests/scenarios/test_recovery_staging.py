@@ -8,7 +8,7 @@ import pytest
 
 from builders.recovery import RecoveryHarness, after_step
 from etcd_dr.domain.recovery.assessment import QuorumStatus
-from etcd_dr.domain.recovery.journal import RecoveryState
+from etcd_dr.domain.recovery.execution.journal import RecoveryState
 from etcd_dr.errors import NodeUnreachable, PlanStale
 
 FAR_AHEAD = 50_000_000

@@ -8,7 +8,7 @@ import pytest
 
 from builders.recovery import ALICE, RecoveryHarness
 from etcd_dr.domain.cluster import Alarm, format_etcd_id
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryState, StepFacts
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, RecoveryState, StepFacts
 from etcd_dr.domain.recovery.steps import (
     AddLearner,
     CompactHistory,
@@ -29,9 +29,9 @@ from etcd_dr.errors import (
     VerificationFailed,
 )
 from etcd_dr.workflows.journal.store import JournalRecorder
-from etcd_dr.workflows.recovery import cluster_steps
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.handlers import step_handlers
+from etcd_dr.workflows.recovery.steps import cluster_steps
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps.handlers import step_handlers
 from fakes.control_plane import FakeNode
 from fakes.etcd import FakeEtcdMember, FakeMember
 

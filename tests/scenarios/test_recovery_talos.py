@@ -12,7 +12,7 @@ import pytest
 
 from etcd_dr.domain.cluster import Alarm
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.recovery.plan import SourceChoice
 from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.talos import node_state as talos
@@ -38,7 +38,7 @@ from etcd_dr.errors import (
     UsageError,
     VerificationFailed,
 )
-from etcd_dr.workflows.recovery.execution import PlatformAccess
+from etcd_dr.workflows.recovery.steps.execution import PlatformAccess
 from etcd_dr.workflows.talos import data_backup, joining, member_steps
 from etcd_dr.workflows.talos import node_steps as talos_steps
 from fakes.talos import FakeTalosNode

@@ -10,14 +10,14 @@ import pytest
 from etcd_dr.cli.output import Screen
 from etcd_dr.cli.recovery.progress import RecoveryProgressPrinter
 from etcd_dr.domain.cluster import Alarm, Member
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryState
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, RecoveryState
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import (
     MemberUnreachable,
     StepFailed,
 )
 from etcd_dr.workflows.journal.status import read_recovery
-from etcd_dr.workflows.recovery.run import abort_recovery, resume_recovery
+from etcd_dr.workflows.recovery.execution.run import abort_recovery, resume_recovery
 from fakes.etcd import FakeCluster, FakeMember
 from fakes.etcd_admin import FakeAdminConnector
 from scenarios.talos_runner import USER, TalosRunner, load_plan

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from builders.recovery import ALICE, BOB, OTHER_LOCK, RecoveryHarness, after_step, expected_entry_count
-from etcd_dr.domain.recovery.journal import EntryKind, RecoveryLock, RecoveryState
+from etcd_dr.domain.recovery.execution.journal import EntryKind, RecoveryLock, RecoveryState
 from etcd_dr.errors import (
     Busy,
     ObjectLocked,

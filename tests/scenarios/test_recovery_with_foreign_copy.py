@@ -7,10 +7,10 @@ import pytest
 
 from builders.recovery import OTHER_LOCK, RecoveryHarness
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
-from etcd_dr.domain.recovery.journal import RecoveryState
+from etcd_dr.domain.recovery.execution.journal import RecoveryState
 from etcd_dr.errors import RecoveryLocked, StoreUnreachable
 from etcd_dr.workflows.journal.lock import acquire_lock, read_lock
-from etcd_dr.workflows.recovery.run import RecoveryOutcome
+from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from builders.recovery import ALICE, RecoveryHarness
-from etcd_dr.domain.recovery.journal import JournalEntry, RecoveryState, parse_plan_file
-from etcd_dr.workflows.recovery.execution import RecoveryPorts
-from etcd_dr.workflows.recovery.run import resume_recovery
+from etcd_dr.domain.recovery.execution.journal import JournalEntry, RecoveryState, parse_plan_file
+from etcd_dr.workflows.recovery.execution.run import resume_recovery
+from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
 
 
 @pytest.fixture(params=["c2a01c16", "95bda187"])

@@ -24,7 +24,7 @@ from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.domain.talos.reports import talos_report
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.workflows.nodes.examine import EtcdCheckOptions
-from etcd_dr.workflows.recovery.assess import AssessPorts, assess_cluster
+from etcd_dr.workflows.recovery.inspection.assess import AssessPorts, assess_cluster
 from etcd_dr.workflows.talos.assess import TalosEvidenceReader
 from etcd_dr.workflows.talos.examine import examine_talos
 from etcd_dr.workflows.talos.node_steps import ReadOnlyTalosControlPlane

@@ -11,12 +11,12 @@ import pytest
 from builders.recovery import RecoveryHarness
 from etcd_dr.domain.kubeadm.steps import RelaxWebhooks
 from etcd_dr.domain.nodes.node_objects import NodeObject
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.stale_state import BlockingWebhook
 from etcd_dr.ports.kubernetes import ApiAccess, ServiceWebhook
 from etcd_dr.workflows.kubeadm.api_server import ApiServerPoller
 from etcd_dr.workflows.kubeadm.worker_reports import await_workers
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 
 CONFIGURATION = {"kind": "ValidatingWebhookConfiguration", "configuration": "policy"}
 LOCATION = BlockingWebhook(**CONFIGURATION, place=0, service="policy/webhook", is_missing=False)

@@ -13,7 +13,7 @@ from builders.file_writes import overwritten_files
 from etcd_dr.cli.command_table import RUNNABLE_COMMANDS
 from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.domain.nodes.report import NodeReport, UnmetNeeds
-from etcd_dr.domain.recovery.blockers import describe_unmet_needs
+from etcd_dr.domain.recovery.checks.blockers import describe_unmet_needs
 from fakes.etcd import snapshot_file
 from fakes.etcd_database import EtcdDatabase
 

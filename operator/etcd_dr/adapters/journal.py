@@ -27,7 +27,7 @@ from etcd_dr.adapters.early_copies import copy_while_writing
 from etcd_dr.adapters.local_files import AtomicFileSink, make_directory, write_atomically, write_if_absent
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.recovery.journal import (
+from etcd_dr.domain.recovery.execution.journal import (
     JournalEntry,
     entry_name,
     entry_number,

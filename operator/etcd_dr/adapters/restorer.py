@@ -27,7 +27,7 @@ from etcd_dr.concurrency import DaemonThreadPool
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH
 from etcd_dr.domain.etcd_version import EtcdVersion, restore_tool, without_etcd_variables
-from etcd_dr.domain.recovery.new_cluster import expected_ids
+from etcd_dr.domain.recovery.planning.new_cluster import expected_ids
 from etcd_dr.errors import EtcdDrError, FileUnreadable, LocalStorageFull, SnapshotDamaged, ToolFailed, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled

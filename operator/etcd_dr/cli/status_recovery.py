@@ -10,7 +10,7 @@ from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.recovery.session_setup import default_state_dir
 from etcd_dr.config.target import Target
 from etcd_dr.domain.layout import is_cluster_name
-from etcd_dr.domain.recovery.status import MonitoredRecoveryState
+from etcd_dr.domain.recovery.execution.status import MonitoredRecoveryState
 from etcd_dr.domain.status import RecoveryNotice
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import hint

@@ -25,14 +25,14 @@ from etcd_dr.domain.recovery.assessment import (
     UserDeclaration,
 )
 from etcd_dr.domain.recovery.candidate import Candidate, LogRestorePoint, NodeEffect, RecoveryMethod
-from etcd_dr.domain.recovery.current_state import CurrentClusterState
-from etcd_dr.domain.recovery.discarded_writes import DiscardedWrites
-from etcd_dr.domain.recovery.histories import DataHistory, list_histories
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock, RecoveryState
-from etcd_dr.domain.recovery.losses import Loss
-from etcd_dr.domain.recovery.planning_rules import PlanningRules
-from etcd_dr.domain.recovery.report import RecoveryReport
-from etcd_dr.domain.recovery.status import RecoveryStatus, StepStatus
+from etcd_dr.domain.recovery.data_loss.discarded_writes import DiscardedWrites
+from etcd_dr.domain.recovery.data_loss.histories import DataHistory, list_histories
+from etcd_dr.domain.recovery.data_loss.losses import Loss
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, RecoveryLock, RecoveryState
+from etcd_dr.domain.recovery.execution.status import RecoveryStatus, StepStatus
+from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
+from etcd_dr.domain.recovery.planning.platform import PlanningRules
+from etcd_dr.domain.recovery.reporting.report import RecoveryReport
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 
 

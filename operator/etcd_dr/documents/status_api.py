@@ -21,7 +21,7 @@ from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.objects.inventory import NamespaceLoss
 from etcd_dr.domain.readiness.verdict import ReadinessVerdict
-from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
+from etcd_dr.domain.recovery.execution.status import MonitoredRecovery, MonitoredRecoveryState
 from etcd_dr.domain.snapshots.mass_deletion import undo_command
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification

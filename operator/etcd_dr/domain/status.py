@@ -20,7 +20,7 @@ from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.objects.relaxed_webhooks import WEBHOOK_RELAXED
 from etcd_dr.domain.readiness.objectives import Objectives, ObjectivesReport, ObjectiveStatus
 from etcd_dr.domain.readiness.verdict import Readiness, ReadinessVerdict
-from etcd_dr.domain.recovery.status import MonitoredRecovery
+from etcd_dr.domain.recovery.execution.status import MonitoredRecovery
 from etcd_dr.errors import Failure
 
 _OBJECTIVE_SEVERITIES = {

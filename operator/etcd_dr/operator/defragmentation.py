@@ -21,7 +21,7 @@ from etcd_dr.domain.maintenance.plan import (
     plan_defragmentation,
     snapshot_blocker,
 )
-from etcd_dr.domain.recovery.status import MonitoredRecovery
+from etcd_dr.domain.recovery.execution.status import MonitoredRecovery
 from etcd_dr.errors import EtcdError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.jobs import try_lock

@@ -44,9 +44,9 @@ from etcd_dr.domain.operator.recovery_requests import (
 )
 from etcd_dr.domain.operator.requests import RequestKind, RequestPhase, RequestResource, RequestStatus, rejected_status
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
-from etcd_dr.domain.recovery.planner import choose_candidate
+from etcd_dr.domain.recovery.planning.planner import choose_candidate
 from etcd_dr.errors import (
     Cancelled,
     ConfigError,
@@ -76,9 +76,7 @@ from etcd_dr.wiring.recovery_platform import RecoveryWiring
 from etcd_dr.wiring.session_dependencies import ConfiguredSessionDependencies
 from etcd_dr.wiring.stores import layout_of, open_target_store
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.recovery.choice import RecoveryPlanOptions, parse_plan_choice
-from etcd_dr.workflows.recovery.overview import RecoveryOverview
-from etcd_dr.workflows.recovery.run import (
+from etcd_dr.workflows.recovery.execution.run import (
     RecoveryOutcome,
     abort_recovery,
     release_orphaned_lock,
@@ -86,6 +84,8 @@ from etcd_dr.workflows.recovery.run import (
     run_plan,
     unblock_scheduling,
 )
+from etcd_dr.workflows.recovery.planning.choice import RecoveryPlanOptions, parse_plan_choice
+from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.session import RecoverySession, require_tls_verification
 from etcd_dr.workflows.recovery.unattended import plan_unattended
 

@@ -18,7 +18,7 @@ from etcd_dr.domain.copies.foreign import OwnerEvidence, is_foreign_store
 from etcd_dr.domain.copies.lag import StoreCondition
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.operator.copies import current_recovery
-from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
+from etcd_dr.domain.recovery.execution.status import MonitoredRecovery, MonitoredRecoveryState
 from etcd_dr.domain.snapshots.catalog import StoreCatalog
 from etcd_dr.errors import Failure, StoreMisconfigured, StoreUnreachable
 from etcd_dr.operator.status import StatusBoard

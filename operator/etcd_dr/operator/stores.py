@@ -13,7 +13,7 @@ from etcd_dr.domain.changes.change_log import Segment
 from etcd_dr.domain.copies.lag import StoreCondition
 from etcd_dr.domain.members.observation import NOT_PROBED, ProbeResult
 from etcd_dr.domain.operator.leader_status import digest_store_contents
-from etcd_dr.domain.recovery.status import MonitoredRecovery
+from etcd_dr.domain.recovery.execution.status import MonitoredRecovery
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.catalog import Catalog, ClusterMarker
 from etcd_dr.errors import Cancelled, EtcdDrError, Failure, StoreError, StoreUnreachable

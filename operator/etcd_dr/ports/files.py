@@ -23,7 +23,7 @@ from etcd_dr.errors import UsageError
 from etcd_dr.ports.context import Cancellation
 
 if TYPE_CHECKING:  # Most commands use files without loading the recovery and kit models.
-    from etcd_dr.domain.recovery.journal import JournalEntry
+    from etcd_dr.domain.recovery.execution.journal import JournalEntry
     from etcd_dr.domain.recovery.plan import Plan
 
 

@@ -19,7 +19,7 @@ from etcd_dr.domain.health.causes import Problem, Urgency, group_by_cause
 from etcd_dr.domain.health.report import HealthReport, MemberHealth, MemberRole
 from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.readiness.verdict import Readiness, ReadinessVerdict
-from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
+from etcd_dr.domain.recovery.execution.status import MonitoredRecovery, MonitoredRecoveryState
 from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 from etcd_dr.operator.status import ClusterState

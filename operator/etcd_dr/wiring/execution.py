@@ -22,7 +22,7 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.store_writes import with_more_stores
 
 if TYPE_CHECKING:
-    from etcd_dr.workflows.recovery.execution import PlatformAccess, RecoveryLimits, RecoveryPorts
+    from etcd_dr.workflows.recovery.steps.execution import PlatformAccess, RecoveryLimits, RecoveryPorts
 
 
 class ExecutionWiring(PlatformInterface):
@@ -34,12 +34,12 @@ class ExecutionWiring(PlatformInterface):
         return connect_etcd(target.require_etcd(), context)
 
     def access(self, target: Target, context: Context) -> PlatformAccess:
-        from etcd_dr.workflows.recovery.execution import PlatformAccess
+        from etcd_dr.workflows.recovery.steps.execution import PlatformAccess
 
         return PlatformAccess()
 
     def limits(self, target: Target) -> RecoveryLimits:
-        from etcd_dr.workflows.recovery.execution import RecoveryLimits
+        from etcd_dr.workflows.recovery.steps.execution import RecoveryLimits
 
         return RecoveryLimits(snapshot=snapshot_limits(target))
 
@@ -74,7 +74,7 @@ def recovery_ports(
     snapshot.
     """
     from etcd_dr.adapters.journal import LocalWorkDirectories
-    from etcd_dr.workflows.recovery.execution import RecoveryPorts
+    from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
 
     # Unlike a scheduled snapshot, a recovery waits for a slow stream for as long as it makes progress.
     unlimited = {"total_timeout": timedelta(seconds=UNLIMITED_SECONDS)}

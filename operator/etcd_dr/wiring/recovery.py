@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from etcd_dr.workflows.journal.store import StoreJournal
     from etcd_dr.workflows.nodes.compare import RestoreEnvironment
     from etcd_dr.workflows.readiness.kit import KitPorts
-    from etcd_dr.workflows.recovery.past_recoveries import JournalSource
+    from etcd_dr.workflows.recovery.inspection.past_recoveries import JournalSource
 
 
 def kit_ports(target: Target, archive: Archive, environ: Mapping[str, str]) -> KitPorts:
@@ -126,7 +126,7 @@ def recovery_journal(
 def journal_sources(archive: Archive | None, cluster: str, *, state_dir: Path) -> list[JournalSource]:
     """Return the local journal and the journal in the store, for reading earlier recoveries."""
     from etcd_dr.adapters.journal import DirectoryJournal
-    from etcd_dr.workflows.recovery.past_recoveries import JournalSource
+    from etcd_dr.workflows.recovery.inspection.past_recoveries import JournalSource
 
     local = DirectoryJournal(recoveries_dir(state_dir, cluster))
     if archive is None:

@@ -10,8 +10,8 @@ from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.ports.context import Context
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.recovery.assess import AssessPorts
-from etcd_dr.workflows.recovery.platform_checks import PlatformChecks
+from etcd_dr.workflows.recovery.inspection.assess import AssessPorts
+from etcd_dr.workflows.recovery.planning.platform import PlatformChecks
 from etcd_dr.workflows.recovery.session import RecoverySession
 
 

@@ -20,10 +20,10 @@ from etcd_dr.wiring.recovery_platform import RecoveryWiring
 from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder, make_scan_request, snapshot_limits
 from etcd_dr.workflows.external_backups.scan import BackupScanRequest
 from etcd_dr.workflows.nodes.compare import RestoreEnvironment
-from etcd_dr.workflows.recovery.assess import AssessPorts
-from etcd_dr.workflows.recovery.execution import RecoveryPorts
-from etcd_dr.workflows.recovery.platform_checks import PlatformChecks
+from etcd_dr.workflows.recovery.inspection.assess import AssessPorts
+from etcd_dr.workflows.recovery.planning.platform import PlatformChecks
 from etcd_dr.workflows.recovery.session import RecoverySession
+from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
 
 
 class ConfiguredSessionDependencies:
@@ -67,7 +67,7 @@ class ConfiguredSessionDependencies:
         self, session: RecoverySession, ports: AssessPorts, inputs: AssessmentInput, members: Sequence[MemberAssessment]
     ) -> DataComparison:
         """Compare the members' databases. A command assesses the cluster several times, but copies them only once."""
-        from etcd_dr.workflows.recovery.compare_members import MemberComparer  # loads numpy
+        from etcd_dr.workflows.recovery.inspection.compare_members import MemberComparer  # loads numpy
 
         target = session.target
         key = (target.encryption.identity_files, *((m.name, m.revision, m.applied_index) for m in members))

@@ -23,7 +23,6 @@ from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.keys import fingerprint_node_files
 from etcd_dr.domain.platforms import NODE_FILES_PLATFORM
-from etcd_dr.domain.snapshots.backup_rules import BackupRules
 from etcd_dr.domain.snapshots.control_plane_files import (
     ControlPlaneFile,
     ControlPlaneFileLimits,
@@ -34,6 +33,7 @@ from etcd_dr.domain.snapshots.control_plane_files import (
     unpack,
 )
 from etcd_dr.domain.snapshots.manifest import ControlPlaneFilesFacts, MissingControlPlaneFile
+from etcd_dr.domain.snapshots.platform import BackupRules
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.errors import (

@@ -9,8 +9,8 @@ from builders.planning import PlanningHarness
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin
-from etcd_dr.domain.recovery.planner import build_plan, propose_candidates
-from etcd_dr.domain.recovery.situation import RecoverySituation
+from etcd_dr.domain.recovery.planning.planner import build_plan, propose_candidates
+from etcd_dr.domain.recovery.planning.situation import RecoverySituation
 from fakes.catalog import catalog_of, with_manifest
 from fakes.clock import START_TIME
 

@@ -38,7 +38,7 @@ def plan(planning: PlanningHarness) -> Plan:
 @pytest.fixture
 def session(planning: PlanningHarness, plan: Plan, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> RecoverySession:
     """A session that has assessed the cluster once."""
-    monkeypatch.setattr("etcd_dr.workflows.recovery.overview.find_restore_tools", lambda _: [])
+    monkeypatch.setattr("etcd_dr.workflows.recovery.planning.overview.find_restore_tools", lambda _: [])
     dependencies = SimpleNamespace(
         for_assessment=lambda _: planning.assess_ports(), toolset=lambda _: SimpleNamespace(programs=None)
     )

@@ -10,8 +10,8 @@ from builders.planning import ALL_MEMBERS, PlanningHarness
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.members.observation import EndpointObservation, ProbeResult
 from etcd_dr.domain.recovery.assessment import Assessment, AssessmentInput, MemberVerdict, QuorumStatus
-from etcd_dr.domain.recovery.assessor import assess
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from etcd_dr.domain.recovery.inspection.assessor import assess
 from etcd_dr.errors import ConfigError, Failure, MemberNotAsked
 
 WRONG_NAME_ERROR = "the member's certificate is not for 10.0.0.3 but for cp9.example"

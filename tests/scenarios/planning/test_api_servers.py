@@ -15,7 +15,7 @@ from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.nodes.report import UnitState, UnmetNeeds
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.stale_state import RecordedNode, StaleKubernetesState
-from etcd_dr.workflows.recovery.separate_nodes import find_obstacles
+from etcd_dr.workflows.recovery.planning.separate_nodes import find_obstacles
 from fakes.control_plane import FakeKubeletNode
 
 POD = ApiServerSetup(is_static_pod=True, etcd_servers=("https://cp1.example:2379",))

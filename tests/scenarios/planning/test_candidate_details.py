@@ -14,9 +14,9 @@ from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.nodes.disk_space import restored_size_bytes
 from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.candidate import LogRestorePoint, PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.new_cluster_candidates import build_new_cluster_candidates
-from etcd_dr.domain.recovery.situation import RecoverySituation
-from etcd_dr.domain.recovery.source_choice import LogReadResult
+from etcd_dr.domain.recovery.planning.new_cluster_candidates import build_new_cluster_candidates
+from etcd_dr.domain.recovery.planning.situation import RecoverySituation
+from etcd_dr.domain.recovery.planning.source_choice import LogReadResult
 from etcd_dr.domain.snapshots.selection import AtTime, parse_selector
 from fakes.catalog import snapshot
 from fakes.clock import START_TIME

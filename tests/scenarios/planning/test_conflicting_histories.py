@@ -11,7 +11,7 @@ from builders.planning_result import assert_contains_in_order, suggested_command
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.histories import describe_histories, list_histories
+from etcd_dr.domain.recovery.data_loss.histories import describe_histories, list_histories
 from etcd_dr.domain.recovery.steps import FetchSurvivor, SetDataAside
 
 

@@ -13,7 +13,7 @@ from builders.planning_result import assert_contains_in_order, suggested_command
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
-from etcd_dr.domain.recovery.losses import NO_LOSS
+from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
 from etcd_dr.domain.recovery.steps import AwaitCluster, ManualStep
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import hint_commands

@@ -13,9 +13,9 @@ from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import MemberVerdict
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.record_differences import RecordDifference, RecordEvidence, judge_differences
+from etcd_dr.domain.recovery.inspection.record_differences import RecordDifference, RecordEvidence, judge_differences
 from etcd_dr.hints import hint_commands
-from etcd_dr.workflows.recovery.compare_members import MemberComparer
+from etcd_dr.workflows.recovery.inspection.compare_members import MemberComparer
 from fakes.control_plane import FakeData
 from fakes.etcd_database import EtcdDatabase
 from fakes.local_files import FakeScratch

@@ -8,7 +8,7 @@ from builders.planning import PlanningHarness
 from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.errors import EtcdError, MemberTimeout
-from etcd_dr.workflows.recovery.plan import current_plan_facts
+from etcd_dr.workflows.recovery.planning.proposal import current_plan_facts
 
 
 def record_pauses(planning: PlanningHarness, *, on_pause: Callable[[], object] = lambda: None) -> list[float]:

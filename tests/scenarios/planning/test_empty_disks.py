@@ -12,7 +12,7 @@ from builders.planning import ALL_MEMBERS, CLUSTER_ID, PlanningHarness
 from builders.planning_result import assert_contains_in_order, phase, suggested_commands
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.histories import list_histories
+from etcd_dr.domain.recovery.data_loss.histories import list_histories
 from etcd_dr.domain.recovery.plan import extract_plan_facts
 from etcd_dr.domain.recovery.steps import AwaitCluster, Preflight, StartEtcd, StopEtcd
 

@@ -16,8 +16,8 @@ from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.candidate import MissingControlPlaneFiles
-from etcd_dr.domain.recovery.planner import build_plan
-from etcd_dr.domain.recovery.situation import RecoverySituation
+from etcd_dr.domain.recovery.planning.planner import build_plan
+from etcd_dr.domain.recovery.planning.situation import RecoverySituation
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.workflows.control_plane_files import (
     ControlPlaneFileRequest,
@@ -25,7 +25,7 @@ from etcd_dr.workflows.control_plane_files import (
     read_control_plane_files,
 )
 from etcd_dr.workflows.nodes.compare import RestoreEnvironment, compare_environment
-from etcd_dr.workflows.recovery.plan import PlanAuthor
+from etcd_dr.workflows.recovery.planning.proposal import PlanAuthor
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from fakes.codec import FakeDecoder

@@ -9,8 +9,8 @@ from builders.planning_result import phase
 from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.planner import propose_candidates
-from etcd_dr.domain.recovery.situation import RecoverySituation
+from etcd_dr.domain.recovery.planning.planner import propose_candidates
+from etcd_dr.domain.recovery.planning.situation import RecoverySituation
 from etcd_dr.domain.recovery.steps import ManualStep
 
 

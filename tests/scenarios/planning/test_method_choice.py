@@ -9,9 +9,9 @@ from builders.planning_result import suggested_commands
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.recovery.candidate import Candidate, LogRestorePoint, PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
-from etcd_dr.domain.recovery.method_order import sort_candidates
-from etcd_dr.domain.recovery.planner import build_no_method_error
+from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS, Loss
+from etcd_dr.domain.recovery.planning.method_order import sort_candidates
+from etcd_dr.domain.recovery.planning.planner import build_no_method_error
 from etcd_dr.domain.snapshots.selection import parse_selector
 from fakes.clock import START_TIME
 from scenarios.planning.situations import (

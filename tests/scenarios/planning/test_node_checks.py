@@ -16,8 +16,9 @@ from etcd_dr.domain.kubeadm.node_fixes import with_node_fixes
 from etcd_dr.domain.kubeadm.steps import MoveDuplicateManifests, RenewCertificates, StartStoppedKubelet
 from etcd_dr.domain.nodes.environment import ENCRYPTION_KEYS_MISSING, EnvironmentDifference
 from etcd_dr.domain.nodes.report import NodeReport, PodManifest, UnitState
-from etcd_dr.domain.recovery import blockers, steps
-from etcd_dr.domain.recovery.check_rules import CheckRules, needs_by_node
+from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.checks import blockers
+from etcd_dr.domain.recovery.checks.platform import CheckRules, needs_by_node
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.errors import UsageError

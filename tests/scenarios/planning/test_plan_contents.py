@@ -11,9 +11,9 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.recovery.candidate import MissingControlPlaneFiles, PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.general_advice import general_advice
-from etcd_dr.domain.recovery.planner import build_plan
-from etcd_dr.domain.recovery.situation import RecoverySituation
+from etcd_dr.domain.recovery.planning.planner import build_plan
+from etcd_dr.domain.recovery.planning.situation import RecoverySituation
+from etcd_dr.domain.recovery.reporting.general_advice import general_advice
 from etcd_dr.domain.recovery.steps import BuildData, RemoveAddresses, TakeSnapshot, VerifyCluster
 from etcd_dr.domain.signatures import UNSIGNED
 from etcd_dr.domain.snapshots.manifest import ExternalBackupLocation

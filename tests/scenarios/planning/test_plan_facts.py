@@ -9,11 +9,11 @@ import pytest
 
 from builders.planning import ALL_MEMBERS, PlanningHarness
 from etcd_dr.domain.recovery.candidate import PlanOptions
-from etcd_dr.domain.recovery.journal import parse_plan_file, plan_document
+from etcd_dr.domain.recovery.execution.journal import parse_plan_file, plan_document
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.selection import parse_selector
 from etcd_dr.errors import SnapshotNotVouched
-from etcd_dr.workflows.recovery.plan import current_plan_facts
+from etcd_dr.workflows.recovery.planning.proposal import current_plan_facts
 from fakes.signers import SigningUser
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from builders.planning import ALL_MEMBERS, CLUSTER_ID, PlanningHarness
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from etcd_dr.domain.recovery.journal import RecoveryLock
+from etcd_dr.domain.recovery.execution.journal import RecoveryLock
 from etcd_dr.errors import StoreDenied
 from etcd_dr.workflows.journal.lock import acquire_lock
 from fakes.clock import START_TIME

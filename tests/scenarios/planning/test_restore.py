@@ -13,8 +13,8 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.nodes.disk_space import restored_size_bytes
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus, UserDeclaration
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod, format_size_estimate
-from etcd_dr.domain.recovery.losses import NO_LOSS
-from etcd_dr.domain.recovery.new_cluster import expected_ids
+from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
+from etcd_dr.domain.recovery.planning.new_cluster import expected_ids
 from etcd_dr.domain.recovery.steps import (
     BuildData,
     FenceWriters,

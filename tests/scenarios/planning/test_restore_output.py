@@ -29,13 +29,13 @@ from etcd_dr.cli.recovery.next_steps import MAX_LINES, next_steps_list
 from etcd_dr.cli.recovery.progress import RecoveryProgressPrinter
 from etcd_dr.cli.recovery.result_pages import outcome_page
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, RecoveryMethod
-from etcd_dr.domain.recovery.log_excerpt import quote_explaining_lines
-from etcd_dr.domain.recovery.losses import describe_loss
-from etcd_dr.domain.recovery.method_choice import RecoveryChoice
-from etcd_dr.domain.recovery.report import report_markdown
+from etcd_dr.domain.recovery.data_loss.losses import describe_loss
+from etcd_dr.domain.recovery.execution.log_excerpt import quote_explaining_lines
+from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
+from etcd_dr.domain.recovery.reporting.report import report_markdown
 from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.errors import Cancelled, NodeDenied, NothingPossible, StoreUnreachable
-from etcd_dr.workflows.recovery.plan import PlanAuthor
+from etcd_dr.workflows.recovery.planning.proposal import PlanAuthor
 from fakes.control_plane import NODE_TYPES
 
 STEP_TYPES = get_args(get_args(Step)[0])

@@ -12,10 +12,10 @@ from builders.planning_result import suggested_commands
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
 from etcd_dr.domain.recovery.assessment import MemberVerdict
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
-from etcd_dr.domain.recovery.losses import NO_LOSS
-from etcd_dr.domain.recovery.past_failures import DataFault
+from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.planning.past_failures import DataFault
 from etcd_dr.domain.recovery.steps import (
     AwaitCluster,
     FetchSnapshot,

@@ -11,8 +11,8 @@ from builders.planning import ALL_MEMBERS, PlanningHarness
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.recovery.assessment import MemberVerdict
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from etcd_dr.domain.recovery.planner import build_plan
-from etcd_dr.domain.recovery.situation import RecoverySituation
+from etcd_dr.domain.recovery.planning.planner import build_plan
+from etcd_dr.domain.recovery.planning.situation import RecoverySituation
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
 from fakes.catalog import catalog_of, snapshot, with_manifest
 from scenarios.planning.situations import (

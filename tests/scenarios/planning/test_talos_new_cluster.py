@@ -12,11 +12,11 @@ from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberVerdict, NodeInspection, QuorumStatus
-from etcd_dr.domain.recovery.assessor import assess
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.new_cluster_candidates import build_new_cluster_candidates
-from etcd_dr.domain.recovery.planner import build_plan, propose_candidates
-from etcd_dr.domain.recovery.situation import RecoverySituation
+from etcd_dr.domain.recovery.inspection.assessor import assess
+from etcd_dr.domain.recovery.planning.new_cluster_candidates import build_new_cluster_candidates
+from etcd_dr.domain.recovery.planning.planner import build_plan, propose_candidates
+from etcd_dr.domain.recovery.planning.situation import RecoverySituation
 from etcd_dr.domain.snapshots.selection import AtTime
 from etcd_dr.domain.talos.disk_space import required_free_bytes
 from etcd_dr.domain.talos.node_state import MountUsage

@@ -15,8 +15,8 @@ from builders.restore_output import (
 from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.domain.recovery.assessment import Assessment, AssessmentInput
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, RecoveryMethod
-from etcd_dr.workflows.recovery.assess import AssessmentResult
-from etcd_dr.workflows.recovery.plan import PlanAuthor
+from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult
+from etcd_dr.workflows.recovery.planning.proposal import PlanAuthor
 from fakes.clock import START_TIME
 from unit.domain.recovery.talos_nodes import CATALOG, HAS_DATA, assess_nodes, failed_node, node, serving_cluster
 

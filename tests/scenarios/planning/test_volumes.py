@@ -23,8 +23,8 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import AwaitCluster, Preflight, SetDataAside, StartEtcd, StopEtcd, VerifyCluster
 from etcd_dr.errors import StepFailed
 from etcd_dr.workflows.pods.volume_steps import VolumeAccess
-from etcd_dr.workflows.recovery.execution import RecoveryPorts
-from etcd_dr.workflows.recovery.run import abort_recovery, resume_recovery, run_plan
+from etcd_dr.workflows.recovery.execution.run import abort_recovery, resume_recovery, run_plan
+from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
 from scenarios.planning.volume_api import ALL_PODS, FakeVolumeApi
 
 

@@ -10,7 +10,7 @@ import pytest
 from builders.planning import ALL_MEMBERS, PlanningHarness
 from builders.restore_output import confirmed_plan, restore_choice
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.selection import AtTime, Latest, parse_selector, parse_time_selector
 from etcd_dr.errors import Cancelled, NothingPossible

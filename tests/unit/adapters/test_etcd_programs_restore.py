@@ -16,7 +16,7 @@ from etcd_dr.adapters.restorer import EtcdutlRestorer, restore_error
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.recovery.new_cluster import expected_ids
+from etcd_dr.domain.recovery.planning.new_cluster import expected_ids
 from etcd_dr.errors import Cancelled, EtcdDrError, LocalStorageFull, SnapshotDamaged, ToolFailed, ToolMissing
 from etcd_dr.ports.programs import EtcdProgram, MemberRestoreRequest
 from fakes.etcd_database import EtcdDatabase

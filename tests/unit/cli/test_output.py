@@ -37,7 +37,7 @@ from etcd_dr.domain.monthly_report.report import ReportVerdict
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus
 from etcd_dr.domain.readiness.verdict import ReadinessVerdict
 from etcd_dr.domain.recovery.assessment import MemberVerdict
-from etcd_dr.domain.recovery.journal import RecoveryState
+from etcd_dr.domain.recovery.execution.journal import RecoveryState
 from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.errors import (
     STATUSES,

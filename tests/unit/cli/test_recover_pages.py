@@ -32,17 +32,17 @@ from etcd_dr.cli.recovery.result_pages import (
 )
 from etcd_dr.documents.recovery import AssessmentDocument, RecoveryStatusDocument
 from etcd_dr.domain.recovery.assessment import QuorumStatus, RevisionRegression
-from etcd_dr.domain.recovery.assessment_rules import AssessmentRules
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
-from etcd_dr.domain.recovery.current_state import CurrentClusterState
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
-from etcd_dr.domain.recovery.losses import NO_LOSS, Loss, describe_loss
-from etcd_dr.domain.recovery.status import RecoveryStatus
+from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS, Loss, describe_loss
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, RecoveryLock
+from etcd_dr.domain.recovery.execution.status import RecoveryStatus
+from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
+from etcd_dr.domain.recovery.inspection.platform import AssessmentRules
 from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.errors import PlanStale
 from etcd_dr.workflows.journal.status import read_recovery
-from etcd_dr.workflows.recovery.choice import RecoveryPlanOptions, parse_plan_choice
-from etcd_dr.workflows.recovery.run import RecoveryOutcome, read_recovery_outcome
+from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome, read_recovery_outcome
+from etcd_dr.workflows.recovery.planning.choice import RecoveryPlanOptions, parse_plan_choice
 from scenarios.documented_json import examples
 
 

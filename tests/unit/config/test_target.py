@@ -20,7 +20,7 @@ from etcd_dr.config.model import Config
 from etcd_dr.config.target import Target
 from etcd_dr.errors import ConfigError, EtcdDrError, UsageError
 from etcd_dr.wiring.execution import execution_wiring
-from etcd_dr.workflows.recovery.execution import RecoveryLimits
+from etcd_dr.workflows.recovery.steps.execution import RecoveryLimits
 from etcd_dr.workflows.talos.limits import TALOS_LIMITS
 
 ETCD = "etcd: {endpoints: [https://m1:1], cacert: /ca}"

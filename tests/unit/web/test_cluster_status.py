@@ -15,7 +15,7 @@ from builders.repetition import repeated_statements
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.explanations import OUTAGE_CODES, RESCUE_CODES
 from etcd_dr.domain.health.findings.evaluation import finding_codes
-from etcd_dr.domain.recovery.status import MonitoredRecoveryState
+from etcd_dr.domain.recovery.execution.status import MonitoredRecoveryState
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.controller import initial_cluster_state
 from etcd_dr.operator.status import ClusterState, StatusBoard

@@ -20,7 +20,7 @@ from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.expectations import Expectations, ReprovisionProblem
 from etcd_dr.domain.objects.inventory import NamespaceLoss, SnapshotObjects
 from etcd_dr.domain.readiness.verdict import IGNORED_CODES
-from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
+from etcd_dr.domain.recovery.execution.status import MonitoredRecovery, MonitoredRecoveryState
 from etcd_dr.domain.snapshots.catalog import Catalog, RecoveredSnapshot
 from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.domain.snapshots.verification import VerificationResult

@@ -10,7 +10,7 @@ from etcd_dr.cli.output import PageElement, hint_block
 from etcd_dr.cli.parameters import yes_option
 from etcd_dr.cli.recovery.session_setup import open_session
 from etcd_dr.documents.recovery import SchedulingBlockedDocument, SchedulingUnblockedDocument
-from etcd_dr.domain.recovery.journal import JournalProgress
+from etcd_dr.domain.recovery.execution.journal import JournalProgress
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import SchedulingBlocker

@@ -55,25 +55,22 @@ from etcd_dr.documents.recovery import (
     ReleasedLockDocument,
 )
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
-from etcd_dr.domain.recovery.journal import (
+from etcd_dr.domain.recovery.execution.journal import (
     MAX_PLAN_BYTES,
     JournalProgress,
     RecoveryState,
     parse_plan_file,
     plan_document,
 )
-from etcd_dr.domain.recovery.method_choice import NO_CHOICE, RecoveryChoice, unattended_recovery_hint
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.source_choice import format_restore_point_flags
+from etcd_dr.domain.recovery.planning.method_choice import NO_CHOICE, RecoveryChoice, unattended_recovery_hint
+from etcd_dr.domain.recovery.planning.source_choice import format_restore_point_flags
 from etcd_dr.errors import FileUnreadable, NoUsableMember, RecoveryError, UsageError
 from etcd_dr.hints import ShellCommand, format_flags, hint
 from etcd_dr.workflows.journal.status import read_recoveries, read_recovery
 from etcd_dr.workflows.journal.store import require_plan
-from etcd_dr.workflows.recovery.choice import RecoveryPlanOptions, parse_plan_choice, parse_statements
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
-from etcd_dr.workflows.recovery.overview import IDENTITY_FLAG
-from etcd_dr.workflows.recovery.restore import restore_cluster, run_saved_plan
-from etcd_dr.workflows.recovery.run import (
+from etcd_dr.workflows.recovery.execution.run import (
     RecoveryOutcome,
     abort_recovery,
     find_orphaned_lock,
@@ -81,6 +78,9 @@ from etcd_dr.workflows.recovery.run import (
     release_orphaned_lock,
     resume_recovery,
 )
+from etcd_dr.workflows.recovery.planning.choice import RecoveryPlanOptions, parse_plan_choice, parse_statements
+from etcd_dr.workflows.recovery.planning.overview import IDENTITY_FLAG
+from etcd_dr.workflows.recovery.restore import restore_cluster, run_saved_plan
 from etcd_dr.workflows.recovery.session import RecoverySession
 
 _recovery_id_argument = click.argument(

@@ -9,10 +9,10 @@ from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.recovery.pages import complete_hints
 from etcd_dr.cli.recovery.result_pages import local_copies_page, outcome_page, past_recovery_page
 from etcd_dr.documents.recovery import CurrentQuorumDocument, RecoveryOutcomeDocument, UnencryptedCopyDocument
-from etcd_dr.domain.recovery.current_state import CurrentClusterState
+from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
 from etcd_dr.errors import NoUsableMember
 from etcd_dr.wiring.recovery import recoveries_dir
-from etcd_dr.workflows.recovery.run import RecoveryOutcome
+from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome
 from etcd_dr.workflows.recovery.session import RecoverySession
 
 

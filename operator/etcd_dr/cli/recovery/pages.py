@@ -37,14 +37,14 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
     cause_label,
 )
-from etcd_dr.domain.recovery.assessment_rules import AssessmentRules
-from etcd_dr.domain.recovery.blockers import check_environment
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
-from etcd_dr.domain.recovery.histories import describe_histories
-from etcd_dr.domain.recovery.journal import RecoveryLock
-from etcd_dr.domain.recovery.losses import Loss, describe_loss
+from etcd_dr.domain.recovery.checks.blockers import check_environment
+from etcd_dr.domain.recovery.data_loss.histories import describe_histories
+from etcd_dr.domain.recovery.data_loss.losses import Loss, describe_loss
+from etcd_dr.domain.recovery.execution.journal import RecoveryLock
+from etcd_dr.domain.recovery.inspection.platform import AssessmentRules
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.planning_rules import PlanningRules
+from etcd_dr.domain.recovery.planning.platform import PlanningRules
 from etcd_dr.domain.recovery.steps import ManualStep, NodeFix, PlanStep
 from etcd_dr.domain.text import (
     format_count,

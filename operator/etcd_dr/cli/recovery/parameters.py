@@ -19,7 +19,7 @@ from etcd_dr.cli.parameters import (
 )
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.hints import format_flags
-from etcd_dr.workflows.recovery.choice import RecoveryPlanOptions
+from etcd_dr.workflows.recovery.planning.choice import RecoveryPlanOptions
 
 restore_at_option = click.option("--at", metavar="TIME", help=f"Restore to this point in time, {TIME_FORMATS}.")
 restore_revision_option = revision_option("Restore to this etcd revision.")

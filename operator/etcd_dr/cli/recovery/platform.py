@@ -15,8 +15,8 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.ports.context import Context
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.session import RecoverySession
+from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
 
 
 class RecoveryCli(PlatformInterface):

@@ -10,8 +10,8 @@ from threading import Lock
 from etcd_dr.cli.output import Screen, draw, fit_on_line, hint_block
 from etcd_dr.cli.recovery.pages import merge_similar, step_label
 from etcd_dr.cli.wait_notices import WaitNotices
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
-from etcd_dr.domain.recovery.phases import group_into_phases
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.execution.phases import group_into_phases
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import ManualStep, PlanStep
 from etcd_dr.domain.text import escape_unprintable, format_duration

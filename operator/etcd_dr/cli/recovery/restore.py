@@ -44,8 +44,8 @@ from etcd_dr.cli.recovery.terminal_dialog import TerminalDialog
 from etcd_dr.config.node_flags import parse_nodes
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.workflows.recovery.choice import parse_plan_choice
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
+from etcd_dr.workflows.recovery.planning.choice import parse_plan_choice
 from etcd_dr.workflows.recovery.restore import RestoreChecks, restore_cluster
 from etcd_dr.workflows.recovery.session import RecoverySession
 

@@ -29,13 +29,13 @@ from etcd_dr.cli.recovery.pages import (
 )
 from etcd_dr.domain.clock_skew import format_time_ago
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from etcd_dr.domain.recovery.current_state import CurrentClusterState
-from etcd_dr.domain.recovery.journal import RecoveryState, StepFacts, names_in
-from etcd_dr.domain.recovery.losses import describe_loss
-from etcd_dr.domain.recovery.report import RecoveryReport, format_actual_loss
-from etcd_dr.domain.recovery.reporting_rules import ReportingRules
-from etcd_dr.domain.recovery.status import RecoveryStatus
-from etcd_dr.domain.recovery.version_advice import VERSION_DIFFERS
+from etcd_dr.domain.recovery.checks.version_advice import VERSION_DIFFERS
+from etcd_dr.domain.recovery.data_loss.losses import describe_loss
+from etcd_dr.domain.recovery.execution.journal import RecoveryState, StepFacts, names_in
+from etcd_dr.domain.recovery.execution.status import RecoveryStatus
+from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
+from etcd_dr.domain.recovery.reporting.platform import ReportingRules
+from etcd_dr.domain.recovery.reporting.report import RecoveryReport, format_actual_loss
 from etcd_dr.domain.retention.policy import SAFETY_SNAPSHOT_PROTECTION
 from etcd_dr.domain.text import (
     format_count,
@@ -45,7 +45,7 @@ from etcd_dr.domain.text import (
     singular_or_plural,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.workflows.recovery.run import RecoveryOutcome
+from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome
 
 _STATE_LABELS = {"under-way": "in progress", "open": "started", "to-do": "pending"}
 

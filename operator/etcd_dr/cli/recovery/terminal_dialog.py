@@ -39,21 +39,21 @@ from etcd_dr.cli.snapshots.selection import parse_choice
 from etcd_dr.cli.wait_notices import WaitNotices
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, UserDeclaration
-from etcd_dr.domain.recovery.blockers import ignorable_checks
 from etcd_dr.domain.recovery.candidate import ROUTINE_REASONS, Ambiguity, Candidate, RestoreAlternative
-from etcd_dr.domain.recovery.check_rules import CheckRules
-from etcd_dr.domain.recovery.method_choice import undeclared_members
+from etcd_dr.domain.recovery.checks.blockers import ignorable_checks
+from etcd_dr.domain.recovery.checks.platform import CheckRules
+from etcd_dr.domain.recovery.checks.version_advice import MATCH_VERSION_FLAG, describe_difference, describe_rollback
+from etcd_dr.domain.recovery.checks.version_comparison import VersionComparison
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.planning.method_choice import undeclared_members
 from etcd_dr.domain.recovery.steps import ManualStep
-from etcd_dr.domain.recovery.version_advice import MATCH_VERSION_FLAG, describe_difference, describe_rollback
-from etcd_dr.domain.recovery.version_comparison import VersionComparison
 from etcd_dr.domain.snapshots.selection import Selector
 from etcd_dr.domain.text import escape_unprintable, format_count, format_timestamp
 from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
 from etcd_dr.hints import hint
 from etcd_dr.redaction import path_or_redacted
 from etcd_dr.workflows.recovery.dialog import RecoveryProgress, RestoreRequest
-from etcd_dr.workflows.recovery.overview import RecoveryOverview
+from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.session import RecoverySession
 
 _DECLARATIONS = {"l": UserDeclaration.LOST, "i": UserDeclaration.INTACT}

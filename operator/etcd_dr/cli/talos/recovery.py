@@ -24,8 +24,8 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.talos.machines import connect_for_recovery, given_names
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.session import RecoverySession
+from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
 from etcd_dr.workflows.talos.access import with_confirmed_fingerprints
 from etcd_dr.workflows.talos.machine_steps import find_changed_fingerprints
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
-from etcd_dr.domain.snapshots.backup_rules import BackupRules, ManualRestore
+from etcd_dr.domain.snapshots.platform import BackupRules, ManualRestore
 
 
 class K3sBackupRules(BackupRules):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from etcd_dr.domain.recovery.assessment_rules import AssessmentRules
+from etcd_dr.domain.recovery.inspection.platform import AssessmentRules
 
 
 class KubeadmAssessmentRules(AssessmentRules):

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from etcd_dr.domain.kubeadm.etcd_service import UNIT_FILE
 from etcd_dr.domain.kubeadm.kubelet_settings import KUBELET_FILES
 from etcd_dr.domain.kubeadm.reprovision_files import select_reprovision_files
-from etcd_dr.domain.snapshots.backup_rules import BackupRules
 from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
+from etcd_dr.domain.snapshots.platform import BackupRules
 from etcd_dr.domain.snapshots.static_pod_files import is_below
 
 # The files needed to reprovision a kubeadm control-plane node (kubeadm's constants.go). A missing file is not an error,

@@ -32,8 +32,7 @@ from etcd_dr.domain.kubeadm.steps import (
     VerifyKubernetes,
     VerifyVersions,
 )
-from etcd_dr.domain.recovery.check_rules import CheckRules
-from etcd_dr.domain.recovery.needs import (
+from etcd_dr.domain.recovery.checks.needs import (
     ARCHIVE,
     CONTROL,
     KUBELET,
@@ -44,6 +43,7 @@ from etcd_dr.domain.recovery.needs import (
     with_programs,
     without_findings,
 )
+from etcd_dr.domain.recovery.checks.platform import CheckRules
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import PlanStep
 

@@ -11,8 +11,8 @@ from etcd_dr.domain.nodes.kubernetes_paths import CONTROL_PLANE_COMPONENTS
 from etcd_dr.domain.nodes.report import PodManifest
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment
+from etcd_dr.domain.recovery.checks.version_comparison import RunningVersions
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.version_comparison import RunningVersions
 
 
 def controlled_pods(plan: Plan, assessment: Assessment) -> dict[str, dict[str, PodManifest]]:

@@ -23,12 +23,12 @@ from etcd_dr.domain.kubeadm.steps import UpdateEndpoint
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import MemberAssessment
 from etcd_dr.domain.recovery.candidate import Candidate, MissingControlPlaneFiles
-from etcd_dr.domain.recovery.kubernetes_layout import separate_writers
-from etcd_dr.domain.recovery.new_machines import lost_members
+from etcd_dr.domain.recovery.inspection.kubernetes_layout import separate_writers
+from etcd_dr.domain.recovery.inspection.new_machines import lost_members
 from etcd_dr.domain.recovery.plan import api_server_nodes
-from etcd_dr.domain.recovery.replacement import SNAPSHOT_AFTER_REPLACEMENT_REASON, ReplacementSteps, find_donor
-from etcd_dr.domain.recovery.start_and_repair import IMMEDIATE_SNAPSHOT_REASON, recover_members
-from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.recovery.planning.replacement import SNAPSHOT_AFTER_REPLACEMENT_REASON, ReplacementSteps, find_donor
+from etcd_dr.domain.recovery.planning.start_and_repair import IMMEDIATE_SNAPSHOT_REASON, recover_members
+from etcd_dr.domain.recovery.planning.step_list import StepList
 
 _FENCE_REASON = (
     "if kube-apiserver keeps running while the local etcd is down, it hangs and prevents the kubelet from starting "

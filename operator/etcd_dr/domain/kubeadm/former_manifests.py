@@ -28,8 +28,8 @@ from etcd_dr.domain.nodes.kubernetes_paths import CONTROL_PLANE_COMPONENTS
 from etcd_dr.domain.nodes.pod_spec import PodSpec
 from etcd_dr.domain.objects.components import ClusterComponents
 from etcd_dr.domain.objects.pod_spec import with_stored_fields
+from etcd_dr.domain.recovery.checks.restored_control_plane import ETCD, RestoredControlPlane
 from etcd_dr.domain.recovery.plan import API_SERVER
-from etcd_dr.domain.recovery.restored_control_plane import ETCD, RestoredControlPlane
 from etcd_dr.domain.snapshots.static_pod_files import is_below
 from etcd_dr.domain.yaml_loader import load_yaml
 from etcd_dr.errors import NothingPossible

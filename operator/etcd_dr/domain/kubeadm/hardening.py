@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from etcd_dr.domain.findings import Finding, Severity
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 
 KMS_PLUGIN = "node.kms_plugin"
 EXTERNAL_CA = "rebuild.external_ca"

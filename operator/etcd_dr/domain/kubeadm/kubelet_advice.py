@@ -15,8 +15,8 @@ from etcd_dr.domain.kubeadm.kubelet_settings import parse_config_file, parse_kub
 from etcd_dr.domain.kubernetes_version import minor_number, minor_release
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.installation import KUBELET_CONFIG_FILE, KUBELET_FLAGS_FILE, Installation
-from etcd_dr.domain.recovery.restored_control_plane import RestoredControlPlane
-from etcd_dr.domain.recovery.version_advice import KUBELET_CONFIGURATION, KUBELET_VERSION, group_by_value
+from etcd_dr.domain.recovery.checks.restored_control_plane import RestoredControlPlane
+from etcd_dr.domain.recovery.checks.version_advice import KUBELET_CONFIGURATION, KUBELET_VERSION, group_by_value
 from etcd_dr.hints import ShellCommand, hint
 
 KUBELET_NEWER = "kubelet.newer"

@@ -17,7 +17,7 @@ from etcd_dr.domain.kubeadm.steps import (
 )
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import MissingControlPlaneFiles
-from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.recovery.steps import ManualStep
 
 KUBELET_BACKOFF_REASON = "after an outage, the kubelet waits up to 5 minutes before it restarts kube-apiserver"

@@ -11,8 +11,8 @@ from etcd_dr.domain.kubeadm.hardening import KUBELET_SETTINGS, describe_hardenin
 from etcd_dr.domain.kubeadm.steps import RelaxWebhooks
 from etcd_dr.domain.kubeadm.worker_tasks import format_names
 from etcd_dr.domain.objects.relaxed_webhooks import WebhookExemption
-from etcd_dr.domain.recovery.blockers import with_override
-from etcd_dr.domain.recovery.journal import StepFacts, names_in
+from etcd_dr.domain.recovery.checks.blockers import with_override
+from etcd_dr.domain.recovery.execution.journal import StepFacts, names_in
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint

@@ -27,8 +27,8 @@ from etcd_dr.domain.kubeadm.steps import (
 from etcd_dr.domain.nodes.discovery import hosts_of
 from etcd_dr.domain.nodes.node_objects import MachineName
 from etcd_dr.domain.recovery.assessment import MemberAssessment
-from etcd_dr.domain.recovery.new_machines import lost_members, machine_name, pair_machines
-from etcd_dr.domain.recovery.step_list import StepList, step_id
+from etcd_dr.domain.recovery.inspection.new_machines import lost_members, machine_name, pair_machines
+from etcd_dr.domain.recovery.planning.step_list import StepList, step_id
 from etcd_dr.domain.recovery.stored_steps import Step
 
 

@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Iterator
 
 from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.hints import ShellCommand, hint
 
 

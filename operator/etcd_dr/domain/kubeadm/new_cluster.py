@@ -20,7 +20,8 @@ from etcd_dr.domain.kubeadm.kubernetes_plan import (
 from etcd_dr.domain.kubeadm.machine_plan import check_machines, delete_lost_nodes, init_control_plane, join_machines
 from etcd_dr.domain.kubeadm.steps import PrepareMachine, StartKubelet, UpdateEndpoint
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.new_cluster import (
+from etcd_dr.domain.recovery.plan import api_server_nodes
+from etcd_dr.domain.recovery.planning.new_cluster import (
     FIRST_SNAPSHOT_REASON,
     NewClusterSpec,
     add_build_steps,
@@ -37,8 +38,7 @@ from etcd_dr.domain.recovery.new_cluster import (
     verify_new_cluster,
     writers_by_node,
 )
-from etcd_dr.domain.recovery.plan import api_server_nodes
-from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.recovery.planning.step_list import StepList
 
 
 def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from etcd_dr.domain.nodes.kubernetes_paths import DEFAULT_CERTIFICATES_DIRECTORY
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.recovery.new_machines import NewMachineRules
+from etcd_dr.domain.recovery.inspection.new_machines import NewMachineRules
 from etcd_dr.domain.snapshots.file_coverage import missing_identity_files
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.hints import hint

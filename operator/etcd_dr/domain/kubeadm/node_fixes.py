@@ -30,7 +30,7 @@ from etcd_dr.domain.kubeadm.steps import (
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.step_list import insert_steps
+from etcd_dr.domain.recovery.planning.step_list import insert_steps
 from etcd_dr.domain.recovery.stored_steps import Step
 
 _MOVES_MANIFESTS = (steps.FenceWriters, steps.StopEtcd, steps.StartEtcd)

@@ -10,7 +10,6 @@ from etcd_dr.domain.kubeadm.kubernetes_plan import has_etcd_pods
 from etcd_dr.domain.kubeadm.machine_plan import with_webhook_steps
 from etcd_dr.domain.kubeadm.new_cluster import plan_new_cluster
 from etcd_dr.domain.kubeadm.new_machines import JOIN_EFFECT, new_identity_warning
-from etcd_dr.domain.recovery.api_server_coverage import has_api_server, with_api_server_coverage
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import (
     Candidate,
@@ -19,14 +18,15 @@ from etcd_dr.domain.recovery.candidate import (
     Preconditions,
     RecoveryMethod,
 )
-from etcd_dr.domain.recovery.follow_up import FollowUpRules, delete_lost_nodes_task
-from etcd_dr.domain.recovery.new_cluster import NewClusterSpec, NewMembers, suggest_new_machines
-from etcd_dr.domain.recovery.new_cluster_rules import NewClusterRules
 from etcd_dr.domain.recovery.plan import Plan, api_server_nodes
-from etcd_dr.domain.recovery.planning_rules import PlanningRules
-from etcd_dr.domain.recovery.situation import RecoverySituation
-from etcd_dr.domain.recovery.step_list import StepList
-from etcd_dr.domain.recovery.versions import VersionCompatibility, server_version
+from etcd_dr.domain.recovery.planning.api_server_coverage import has_api_server, with_api_server_coverage
+from etcd_dr.domain.recovery.planning.etcd_versions import VersionCompatibility, server_version
+from etcd_dr.domain.recovery.planning.follow_up import FollowUpRules, delete_lost_nodes_task
+from etcd_dr.domain.recovery.planning.new_cluster import NewClusterSpec, NewMembers, suggest_new_machines
+from etcd_dr.domain.recovery.planning.new_cluster_rules import NewClusterRules
+from etcd_dr.domain.recovery.planning.platform import PlanningRules
+from etcd_dr.domain.recovery.planning.situation import RecoverySituation
+from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 

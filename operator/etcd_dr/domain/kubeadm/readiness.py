@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.kubeadm.pod_access import mount_hint
 from etcd_dr.domain.nodes.expectations import ReprovisionProblem
-from etcd_dr.domain.readiness.platform_rules import NEW_SNAPSHOT_HINT, ReadinessRules
+from etcd_dr.domain.readiness.platform import NEW_SNAPSHOT_HINT, ReadinessRules
 from etcd_dr.domain.snapshots.manifest import ControlPlaneFilesFacts
 from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.domain.snapshots.snapshot import Snapshot

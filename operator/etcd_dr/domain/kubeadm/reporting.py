@@ -15,9 +15,9 @@ from etcd_dr.domain.kubeadm.steps import (
     VerifyVersions,
 )
 from etcd_dr.domain.kubeadm.worker_tasks import worker_tasks
-from etcd_dr.domain.recovery.journal import StepFacts
-from etcd_dr.domain.recovery.reporting_rules import ReportingRules, StepResults
-from etcd_dr.domain.recovery.version_advice import group_by_value
+from etcd_dr.domain.recovery.checks.version_advice import group_by_value
+from etcd_dr.domain.recovery.execution.journal import StepFacts
+from etcd_dr.domain.recovery.reporting.platform import ReportingRules, StepResults
 
 
 class KubeadmReporting(ReportingRules):

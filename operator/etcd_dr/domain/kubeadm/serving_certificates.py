@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 
 from etcd_dr.domain.objects.body import ObjectField
 from etcd_dr.domain.objects.stored import METADATA, SPEC, STATUS, StoredObject
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.hints import ShellCommand, hint
 
 SIGNING_REQUESTS = "/apis/certificates.k8s.io/v1/certificatesigningrequests"

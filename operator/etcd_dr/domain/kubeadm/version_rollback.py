@@ -14,16 +14,16 @@ from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.installation import Installation, recovery_directory
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import NodeEffect
-from etcd_dr.domain.recovery.plan import API_SERVER, Plan
-from etcd_dr.domain.recovery.restored_control_plane import ETCD
-from etcd_dr.domain.recovery.step_list import insert_steps
-from etcd_dr.domain.recovery.stored_steps import Step
-from etcd_dr.domain.recovery.version_advice import (
+from etcd_dr.domain.recovery.checks.restored_control_plane import ETCD
+from etcd_dr.domain.recovery.checks.version_advice import (
     MATCH_VERSION_FLAG,
     VERSION_DIFFERS,
     describe_rollback,
 )
-from etcd_dr.domain.recovery.version_comparison import VersionComparison
+from etcd_dr.domain.recovery.checks.version_comparison import VersionComparison
+from etcd_dr.domain.recovery.plan import API_SERVER, Plan
+from etcd_dr.domain.recovery.planning.step_list import insert_steps
+from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.version_changes import last_before_version_changes
 from etcd_dr.domain.text import format_timestamp

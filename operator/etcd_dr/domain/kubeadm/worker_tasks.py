@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from etcd_dr.domain.recovery.journal import StepFacts, names_in
+from etcd_dr.domain.recovery.execution.journal import StepFacts, names_in
 from etcd_dr.domain.stale_state import is_kubernetes_name
 from etcd_dr.hints import ShellCommand, hint
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from etcd_dr.domain.copies.lag import StoreCondition
-from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
+from etcd_dr.domain.recovery.execution.status import MonitoredRecovery, MonitoredRecoveryState
 from etcd_dr.domain.snapshots.catalog import Catalog
 
 

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.report import HealthReport
-from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
+from etcd_dr.domain.recovery.execution.status import MonitoredRecovery, MonitoredRecoveryState
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.evaluation import evaluate_failed_drill
 from etcd_dr.errors import Failure

@@ -45,12 +45,12 @@ from etcd_dr.domain.operator.requests import (
 )
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
-from etcd_dr.domain.recovery.histories import describe_histories
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
-from etcd_dr.domain.recovery.losses import loss_label
+from etcd_dr.domain.recovery.data_loss.histories import describe_histories
+from etcd_dr.domain.recovery.data_loss.losses import loss_label
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.execution.status import MonitoredRecovery, MonitoredRecoveryState, RecoveryStatus
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.report import RecoveryReport, format_actual_loss
-from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState, RecoveryStatus
+from etcd_dr.domain.recovery.reporting.report import RecoveryReport, format_actual_loss
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.domain.workloads.summary import heading, summary_lines
 from etcd_dr.errors import Failure

@@ -17,8 +17,8 @@ from etcd_dr.domain.recovery.assessment import (
     MemberAssessment,
     MemberVerdict,
 )
-from etcd_dr.domain.recovery.assessment_rules import AssessmentRules, choose_survivor_hint
-from etcd_dr.domain.recovery.regressions import snapshots_for_cluster
+from etcd_dr.domain.recovery.inspection.platform import AssessmentRules, choose_survivor_hint
+from etcd_dr.domain.recovery.inspection.regressions import snapshots_for_cluster
 from etcd_dr.hints import ShellCommand, hint
 
 # All pods of a new StatefulSet are assumed to start within this period.

@@ -16,12 +16,12 @@ from etcd_dr.domain.pods.reports import statefulset_report
 from etcd_dr.domain.pods.volumes import VolumeReservation
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import Candidate, MissingControlPlaneFiles, RecoveryMethod
-from etcd_dr.domain.recovery.follow_up import FollowUpRules, add_members_task
-from etcd_dr.domain.recovery.new_cluster import NewClusterSpec
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.planning_rules import PlanningRules
-from etcd_dr.domain.recovery.situation import RecoverySituation
-from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.recovery.planning.follow_up import FollowUpRules, add_members_task
+from etcd_dr.domain.recovery.planning.new_cluster import NewClusterSpec
+from etcd_dr.domain.recovery.planning.platform import PlanningRules
+from etcd_dr.domain.recovery.planning.situation import RecoverySituation
+from etcd_dr.domain.recovery.planning.step_list import StepList
 
 
 class PodFollowUp(FollowUpRules):

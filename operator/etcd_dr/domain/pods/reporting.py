@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from etcd_dr.domain.recovery.reporting_rules import ReportingRules
+from etcd_dr.domain.recovery.reporting.platform import ReportingRules
 
 
 class PodReporting(ReportingRules):

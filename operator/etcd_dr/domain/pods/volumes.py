@@ -29,12 +29,12 @@ from etcd_dr.domain.pods.steps import AbandonVolumes, BindVolume, CheckVolumes, 
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, Candidate, NodeEffect, Preconditions, RecoveryMethod
-from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
-from etcd_dr.domain.recovery.planning_rules import RESERVE_SUMMARY
-from etcd_dr.domain.recovery.regressions import snapshots_for_cluster
-from etcd_dr.domain.recovery.situation import RecoverySituation
-from etcd_dr.domain.recovery.start_and_repair import IMMEDIATE_SNAPSHOT_REASON, startable_members
-from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS, Loss
+from etcd_dr.domain.recovery.inspection.regressions import snapshots_for_cluster
+from etcd_dr.domain.recovery.planning.platform import RESERVE_SUMMARY
+from etcd_dr.domain.recovery.planning.situation import RecoverySituation
+from etcd_dr.domain.recovery.planning.start_and_repair import IMMEDIATE_SNAPSHOT_REASON, startable_members
+from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION, revision_of, written_range
 from etcd_dr.domain.text import format_count, format_timestamp, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint

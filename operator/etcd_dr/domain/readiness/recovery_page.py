@@ -11,8 +11,8 @@ from etcd_dr.domain.etcd_version import ETCDCTL_34_RESTORE_WARNING, EtcdVersion,
 from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.readiness.kit import CONFIG_NAME, SCRIPT_NAME, KitFacts
 from etcd_dr.domain.signatures import ALLOWED_SIGNERS_NAME, SIGNATURE_NAMESPACE_PREFIX, principal
-from etcd_dr.domain.snapshots.backup_rules import BackupRules
 from etcd_dr.domain.snapshots.manifest import TopologyMember, membership_options, plugin_of
+from etcd_dr.domain.snapshots.platform import BackupRules
 from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint_parts
 

@@ -13,7 +13,7 @@ from enum import StrEnum
 
 from etcd_dr.domain.findings import Finding, Severity, worst_first, worst_severity
 from etcd_dr.domain.nodes.expectations import ReprovisionProblem
-from etcd_dr.domain.readiness.platform_rules import NEXT_STEPS, get_readiness_rules
+from etcd_dr.domain.readiness.platform import NEXT_STEPS, get_readiness_rules
 from etcd_dr.domain.snapshots.file_sources import describe_node_changes, describe_secret_changes, find_files_snapshot
 from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.domain.snapshots.snapshot import Snapshot

@@ -18,8 +18,8 @@ from pydantic import AwareDatetime, BaseModel, ConfigDict, Field
 from etcd_dr import renamed
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.recovery.assessment import Assessment
-from etcd_dr.domain.recovery.discarded_writes import DiscardedWrites
-from etcd_dr.domain.recovery.losses import Loss, RecoveryRecord
+from etcd_dr.domain.recovery.data_loss.discarded_writes import DiscardedWrites
+from etcd_dr.domain.recovery.data_loss.losses import Loss, RecoveryRecord
 from etcd_dr.domain.snapshots.selection import Selector
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.hints import ShellCommand, hint

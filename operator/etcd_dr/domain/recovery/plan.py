@@ -2,7 +2,7 @@
 
 - The digest covers the plan's canonical JSON, so the plan that runs is exactly the plan that the user confirmed.
 - `PlanFacts` records the cluster state that the plan assumes. The plan is stale if that state changes.
-- The IDs of a new cluster are computed in advance (`domain/recovery/new_cluster.py`). Each plan uses a new cluster
+- The IDs of a new cluster are computed in advance (`domain/recovery/planning/new_cluster.py`). Each plan uses a new cluster
   token.
 """
 
@@ -30,7 +30,7 @@ from etcd_dr.domain.recovery.assessment import (
     UserDeclaration,
 )
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
-from etcd_dr.domain.recovery.losses import RecoveryRecord
+from etcd_dr.domain.recovery.data_loss.losses import RecoveryRecord
 from etcd_dr.domain.recovery.steps import ProtectWorkloads
 from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.snapshots.manifest import StoredHashKv

@@ -24,7 +24,7 @@ from enum import IntEnum
 
 from etcd_dr.domain.cluster import Member, MemberStatus, format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.snapshots.backup_rules import BackupRules
+from etcd_dr.domain.snapshots.platform import BackupRules
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import AccessDenied, EtcdError, Failure, NoUsableMember, TlsRefused
 

@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, timedelta
 
 from etcd_dr.domain.findings import Finding, Severity
-from etcd_dr.domain.snapshots.backup_rules import BackupRules
 from etcd_dr.domain.snapshots.manifest import Manifest
+from etcd_dr.domain.snapshots.platform import BackupRules
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.timeline import ACCEPT_HINT, Timeline
 from etcd_dr.domain.text import format_count, singular_or_plural

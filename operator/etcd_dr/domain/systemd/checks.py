@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from etcd_dr.domain.kubeadm.checks import KubeadmCheckRules
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.needs import CONTROL, Needs, with_programs
+from etcd_dr.domain.recovery.checks.needs import CONTROL, Needs, with_programs
 
 _ETCD_STEPS = (steps.StopEtcd, steps.StartEtcd, steps.SetDataAside, steps.PlaceData)
 """These steps work without the node's kubelet."""

@@ -15,7 +15,7 @@ from etcd_dr.domain.recovery.assessment import (
     MemberAssessment,
     UserDeclaration,
 )
-from etcd_dr.domain.recovery.assessment_rules import AssessmentRules, choose_survivor_hint
+from etcd_dr.domain.recovery.inspection.platform import AssessmentRules, choose_survivor_hint
 from etcd_dr.domain.talos.reports import maintenance_machine, talos_report
 from etcd_dr.errors import Failure, NodeFault
 from etcd_dr.hints import ShellCommand, hint

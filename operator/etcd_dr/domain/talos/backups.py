@@ -10,9 +10,9 @@ from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.keys import NodeFingerprints
-from etcd_dr.domain.snapshots.backup_rules import BackupRules, ManualRestore
 from etcd_dr.domain.snapshots.file_coverage import machine_config_host
 from etcd_dr.domain.snapshots.manifest import Manifest, SourceFacts, TopologyMember
+from etcd_dr.domain.snapshots.platform import BackupRules, ManualRestore
 from etcd_dr.domain.talos.secrets import fingerprint_machine_config
 from etcd_dr.hints import ShellCommand, hint
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from etcd_dr.domain.recovery.check_rules import CheckRules
+from etcd_dr.domain.recovery.checks.platform import CheckRules
 from etcd_dr.domain.talos.config_comparison import BLOCKING_CODES
 
 

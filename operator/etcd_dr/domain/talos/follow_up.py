@@ -6,14 +6,14 @@ from collections.abc import Collection, Iterable, Sequence, Set
 
 from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
-from etcd_dr.domain.recovery.follow_up import (
+from etcd_dr.domain.recovery.planning.follow_up import (
     RESTART_CLIENTS_TASK,
     FollowUpRules,
     add_members_task,
     delete_lost_nodes_task,
     restart_kubelets_task,
 )
-from etcd_dr.domain.recovery.new_cluster import NewClusterSpec, NewMembers
+from etcd_dr.domain.recovery.planning.new_cluster import NewClusterSpec, NewMembers
 from etcd_dr.domain.talos import new_machines as talos_machines
 from etcd_dr.domain.talos.advice import RESTART_KUBELET, wipe_etcd_command
 from etcd_dr.domain.talos.methods import fallback_wipe_labels

@@ -22,7 +22,6 @@ from urllib.parse import urlsplit
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.disk_space import WAL_BYTES, restored_size_bytes
-from etcd_dr.domain.recovery import source_choice
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     MemberAssessment,
@@ -39,8 +38,10 @@ from etcd_dr.domain.recovery.candidate import (
     RecoveryMethod,
     format_size_estimate,
 )
-from etcd_dr.domain.recovery.losses import NO_LOSS
-from etcd_dr.domain.recovery.new_cluster import (
+from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
+from etcd_dr.domain.recovery.plan import NewMember
+from etcd_dr.domain.recovery.planning import source_choice
+from etcd_dr.domain.recovery.planning.new_cluster import (
     FIRST_SNAPSHOT_REASON,
     NewClusterSpec,
     NewMembers,
@@ -50,8 +51,7 @@ from etcd_dr.domain.recovery.new_cluster import (
     add_protection_step,
     add_safety_snapshot,
 )
-from etcd_dr.domain.recovery.plan import NewMember
-from etcd_dr.domain.recovery.replacement import (
+from etcd_dr.domain.recovery.planning.replacement import (
     SNAPSHOT_AFTER_REPLACEMENT_REASON,
     lost_voters_to_remove,
     replaced_members,
@@ -59,15 +59,15 @@ from etcd_dr.domain.recovery.replacement import (
     snapshot_before_replacement,
     verify_replaced,
 )
-from etcd_dr.domain.recovery.source_choice import SurvivorChoice
-from etcd_dr.domain.recovery.start_and_repair import (
+from etcd_dr.domain.recovery.planning.source_choice import SurvivorChoice
+from etcd_dr.domain.recovery.planning.start_and_repair import (
     FALSE_ALARM_REASON,
     IMMEDIATE_SNAPSHOT_REASON,
     alarm_repairs,
     free_space_after_start,
     no_action_candidate,
 )
-from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.talos import new_machines as talos_machines
 from etcd_dr.domain.talos.disk_space import DiskShortage, find_disk_shortages, required_free_bytes

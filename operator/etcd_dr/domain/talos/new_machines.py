@@ -27,8 +27,8 @@ from etcd_dr.domain.recovery.assessment import (
     NodeInspection,
 )
 from etcd_dr.domain.recovery.candidate import Candidate
-from etcd_dr.domain.recovery.new_machines import NewMachineRules, pair_machines
-from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.recovery.inspection.new_machines import NewMachineRules, pair_machines
+from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.talos.machine_config import MachineConfig, StoredConfig, control_plane_file_host
 from etcd_dr.domain.talos.maintenance import (
     MaintenanceMachine,

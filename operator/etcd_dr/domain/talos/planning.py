@@ -6,14 +6,14 @@ from collections.abc import Iterable
 
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment
 from etcd_dr.domain.recovery.candidate import Candidate, MissingControlPlaneFiles, NodeEffect, Preconditions
-from etcd_dr.domain.recovery.new_cluster import NewClusterSpec, expected_cluster, suggest_new_machines
-from etcd_dr.domain.recovery.new_cluster_rules import NewClusterRules
-from etcd_dr.domain.recovery.old_members import check_old_members
 from etcd_dr.domain.recovery.plan import ExpectedCluster, Plan, SourceChoice
-from etcd_dr.domain.recovery.planning_rules import PlanningRules
-from etcd_dr.domain.recovery.situation import RecoverySituation
-from etcd_dr.domain.recovery.source_choice import SurvivorChoice
-from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.recovery.planning.new_cluster import NewClusterSpec, expected_cluster, suggest_new_machines
+from etcd_dr.domain.recovery.planning.new_cluster_rules import NewClusterRules
+from etcd_dr.domain.recovery.planning.old_members import check_old_members
+from etcd_dr.domain.recovery.planning.platform import PlanningRules
+from etcd_dr.domain.recovery.planning.situation import RecoverySituation
+from etcd_dr.domain.recovery.planning.source_choice import SurvivorChoice
+from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
 from etcd_dr.domain.talos import methods, new_machines
 from etcd_dr.domain.talos.follow_up import TalosFollowUp
@@ -39,7 +39,7 @@ class TalosNewCluster(NewClusterRules):
             + versions
         )
 
-    def reprovision_instructions(self, situation: RecoverySituation, source: MemberAssessment) -> tuple[str, ...]:
+    def rebuild_instructions(self, situation: RecoverySituation, source: MemberAssessment) -> tuple[str, ...]:
         return ()
 
     def restore_notes(self, assessment: Assessment) -> Iterable[str]:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.nodes.expectations import Expectations, ReprovisionProblem
-from etcd_dr.domain.readiness.platform_rules import ReadinessRules
+from etcd_dr.domain.readiness.platform import ReadinessRules
 from etcd_dr.domain.snapshots.file_coverage import FileCoverage, machine_config_host
 from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.domain.snapshots.snapshot import Snapshot

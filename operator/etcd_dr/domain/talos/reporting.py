@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.reporting_rules import ReportingRules, StepResults
+from etcd_dr.domain.recovery.reporting.platform import ReportingRules, StepResults
 from etcd_dr.domain.talos.steps import TalosVerifyCluster, config_steps
 
 

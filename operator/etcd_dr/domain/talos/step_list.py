@@ -7,7 +7,7 @@ from typing import Any
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.recovery.assessment import MemberAssessment
-from etcd_dr.domain.recovery.step_list import CurrentOrNewMember, StepList
+from etcd_dr.domain.recovery.planning.step_list import CurrentOrNewMember, StepList
 from etcd_dr.domain.talos.steps import (
     TalosCompactHistory,
     TalosDefragmentMember,

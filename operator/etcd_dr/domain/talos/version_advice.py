@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from itertools import chain
 
-from etcd_dr.domain.recovery.version_comparison import VersionComparison
+from etcd_dr.domain.recovery.checks.version_comparison import VersionComparison
 from etcd_dr.domain.talos.steps import TalosConfigStep
 from etcd_dr.hints import ShellCommand, format_flags, hint
 

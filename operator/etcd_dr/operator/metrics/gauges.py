@@ -23,7 +23,7 @@ from etcd_dr.domain.health.report import HealthReport, MemberHealth
 from etcd_dr.domain.members.observation import Certificate
 from etcd_dr.domain.readiness.objectives import ObjectivesReport, ObjectiveStatus
 from etcd_dr.domain.readiness.verdict import Readiness
-from etcd_dr.domain.recovery.status import MonitoredRecovery
+from etcd_dr.domain.recovery.execution.status import MonitoredRecovery
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.pin import KeyCountDrop
 from etcd_dr.domain.snapshots.signature_findings import count_unsigned

@@ -14,7 +14,7 @@ from etcd_dr.wiring.kubeadm.renewed_certificate import with_renewed_certificate
 from etcd_dr.wiring.recovery_platform import RecoveryWiring
 from etcd_dr.workflows.kubeadm.checks import KubeadmChecks
 from etcd_dr.workflows.kubeadm.inherited_files import with_inherited_files
-from etcd_dr.workflows.recovery.platform_checks import PlatformChecks
+from etcd_dr.workflows.recovery.planning.platform import PlatformChecks
 from etcd_dr.workflows.recovery.session import RecoverySession
 
 _TLS_FILES = {"cacert": "etcd/ca.crt", "cert": "etcd/healthcheck-client.crt", "key": "etcd/healthcheck-client.key"}

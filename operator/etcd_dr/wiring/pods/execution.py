@@ -10,7 +10,7 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.pods import Volumes
 from etcd_dr.wiring.execution import ExecutionWiring
 from etcd_dr.workflows.pods.volume_steps import VolumeAccess
-from etcd_dr.workflows.recovery.execution import PlatformAccess
+from etcd_dr.workflows.recovery.steps.execution import PlatformAccess
 
 
 class PodsExecutionWiring(ExecutionWiring):

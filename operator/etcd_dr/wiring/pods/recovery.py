@@ -14,7 +14,7 @@ from etcd_dr.config.target import Target
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.recovery_platform import RecoveryWiring
 from etcd_dr.workflows.pods.checks import PodChecks
-from etcd_dr.workflows.recovery.platform_checks import PlatformChecks
+from etcd_dr.workflows.recovery.planning.platform import PlatformChecks
 
 
 class PodRecoveryWiring(RecoveryWiring):

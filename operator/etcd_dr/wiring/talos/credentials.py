@@ -16,7 +16,7 @@ from etcd_dr.concurrency import run_all
 from etcd_dr.config.target import Target
 from etcd_dr.domain.cluster import parse_etcd_id
 from etcd_dr.domain.members.urls import url_host_port
-from etcd_dr.domain.recovery.member_table import talos_addresses
+from etcd_dr.domain.recovery.inspection.member_table import talos_addresses
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.talos.new_machines import NO_STORED_CONFIG_HINT

@@ -11,7 +11,7 @@ from etcd_dr.wiring.execution import ExecutionWiring
 from etcd_dr.wiring.talos.credentials import user_config_files
 from etcd_dr.wiring.talos.members import talos_nodes
 from etcd_dr.wiring.toolset import snapshot_limits
-from etcd_dr.workflows.recovery.execution import RecoveryLimits
+from etcd_dr.workflows.recovery.steps.execution import RecoveryLimits
 from etcd_dr.workflows.talos.access import TalosAccess
 from etcd_dr.workflows.talos.limits import talos_recovery_limits
 

@@ -15,8 +15,8 @@ from etcd_dr.wiring.talos.machines import connect_for_recovery, given_names, sto
 from etcd_dr.wiring.talos.members import talos_nodes
 from etcd_dr.wiring.talos.toolset import TalosToolset
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.recovery.assess import AssessPorts
-from etcd_dr.workflows.recovery.platform_checks import PlatformChecks
+from etcd_dr.workflows.recovery.inspection.assess import AssessPorts
+from etcd_dr.workflows.recovery.planning.platform import PlatformChecks
 from etcd_dr.workflows.recovery.session import RecoverySession
 from etcd_dr.workflows.talos.assess import TalosEvidenceReader
 from etcd_dr.workflows.talos.checks import TalosChecks

@@ -21,7 +21,7 @@ from functools import partial
 from etcd_dr.domain.copies.foreign import foreign_store_error
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.recovery.journal import (
+from etcd_dr.domain.recovery.execution.journal import (
     MAX_LOCK_BYTES,
     JournalProgress,
     RecoveryLock,

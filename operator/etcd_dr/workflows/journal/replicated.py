@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeVar
 
-from etcd_dr.domain.recovery.journal import (
+from etcd_dr.domain.recovery.execution.journal import (
     EntryKind,
     JournalEntry,
     JournalProgress,

@@ -11,14 +11,14 @@ from datetime import datetime, timedelta
 
 from etcd_dr.domain.clock_skew import time_since
 from etcd_dr.domain.members.observation import ProbeResult
-from etcd_dr.domain.recovery.journal import (
+from etcd_dr.domain.recovery.execution.journal import (
     JournalProgress,
     RecoveryLock,
     RecoveryState,
     is_recovery_id,
     journal_damaged_error,
 )
-from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState, RecoveryStatus
+from etcd_dr.domain.recovery.execution.status import MonitoredRecovery, MonitoredRecoveryState, RecoveryStatus
 from etcd_dr.domain.snapshots.catalog import RecoveredSnapshot
 from etcd_dr.errors import (
     EtcdDrError,

@@ -25,7 +25,7 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from etcd_dr.concurrency import run_all
-from etcd_dr.domain.recovery.journal import (
+from etcd_dr.domain.recovery.execution.journal import (
     MAX_ENTRY_BYTES,
     MAX_PLAN_BYTES,
     EntryKind,

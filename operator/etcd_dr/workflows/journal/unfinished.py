@@ -7,8 +7,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 
-from etcd_dr.domain.recovery.journal import JournalEntry, JournalProgress
-from etcd_dr.domain.recovery.status import MonitoredRecovery
+from etcd_dr.domain.recovery.execution.journal import JournalEntry, JournalProgress
+from etcd_dr.domain.recovery.execution.status import MonitoredRecovery
 from etcd_dr.errors import Cancelled, EtcdDrError
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.workflows.archive import Archive

@@ -14,15 +14,15 @@ from etcd_dr.domain.kubeadm.serving_certificates import SIGNING_REQUESTS, find_w
 from etcd_dr.domain.kubeadm.settings import SETTINGS_CONFIG_MAPS, KubeadmSettings, NodeRegistration
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.objects.stored import StoredObject
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.snapshots.control_plane_files import LOCAL, ControlPlaneFile, parse_name
 from etcd_dr.errors import KubernetesError, NodeUnreachable, SnapshotNotFound
 from etcd_dr.ports.kubeadm import KubeadmNode, MachineFile
 from etcd_dr.ports.kubernetes import ApiServer, ClusterObjects
 from etcd_dr.workflows.control_plane_files import read_control_plane_files
 from etcd_dr.workflows.kubeadm.api_server import ApiServerInaccessible, open_api_server
-from etcd_dr.workflows.recovery.execution import RecoveryExecution, missing_requirement_error
-from etcd_dr.workflows.recovery.node_steps import trusted_snapshots
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution, missing_requirement_error
+from etcd_dr.workflows.recovery.steps.node_steps import trusted_snapshots
 
 CONFIG_FILE = "kubeadm.yaml"
 KUBEADM_SECONDS = 1200.0

@@ -9,14 +9,14 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from etcd_dr.domain.nodes.environment import unavailable_webhooks_difference
-from etcd_dr.domain.recovery.journal import StepFacts
-from etcd_dr.domain.recovery.log_excerpt import quote_explaining_lines
+from etcd_dr.domain.recovery.execution.journal import StepFacts
+from etcd_dr.domain.recovery.execution.log_excerpt import quote_explaining_lines
 from etcd_dr.domain.recovery.plan import API_SERVER
 from etcd_dr.domain.stale_state import fail_open_hint
 from etcd_dr.errors import ApiUnreachable, ConfigError, KubernetesError, MemberTimeout, NodeError, NodeFault
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.kubernetes import ApiServer
-from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
+from etcd_dr.workflows.recovery.steps.execution import ConditionNotMet, RecoveryExecution
 
 _UNAUTHORIZED = 401
 _DROPPED_PACKETS_TIMEOUT_SECONDS = 20.0

@@ -38,7 +38,7 @@ from etcd_dr.domain.kubeadm.settings import (
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.nodes.kubernetes_paths import CONTROL_PLANE_COMPONENTS, MANIFESTS_DIRECTORY
 from etcd_dr.domain.nodes.node_objects import NodeObject, find_old_nodes
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.errors import NodeFault
 from etcd_dr.hints import hint
 from etcd_dr.workflows.kubeadm.access import (
@@ -62,8 +62,8 @@ from etcd_dr.workflows.kubeadm.machine_files import (
     verify_files,
 )
 from etcd_dr.workflows.recovery.check_results import CheckResults
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.source_data import database_for_checks
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps.source_data import database_for_checks
 
 _DRY_RUN_DIRECTORY = "dry-run"
 _DRY_RUNS = [("phase", "etcd", "local"), ("phase", "control-plane", "all")]

@@ -19,20 +19,20 @@ from etcd_dr.domain.kubeadm.machine_plan import with_webhook_steps
 from etcd_dr.domain.kubeadm.node_fixes import with_node_fixes
 from etcd_dr.domain.kubeadm.steps import CheckMachines, DeleteNodes, InitControlPlane
 from etcd_dr.domain.nodes.environment import GONE_NODES
-from etcd_dr.domain.recovery.check_rules import needs_by_node
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.checks.platform import needs_by_node
+from etcd_dr.domain.recovery.checks.version_comparison import VersionComparison
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.recovery.plan import API_SERVER, Plan
-from etcd_dr.domain.recovery.version_comparison import VersionComparison
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.ports.control_plane import ControlPlane, KubeletNode
 from etcd_dr.workflows.kubeadm.access import kubeadm_node
 from etcd_dr.workflows.kubeadm.blank_machine_check import inspect_machines
 from etcd_dr.workflows.kubeadm.version_survey import compare_with_blank_machines, compare_with_static_pods
 from etcd_dr.workflows.nodes.examine_setup import examine_setup
-from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPorts
-from etcd_dr.workflows.recovery.platform_checks import PlatformChecks, PlatformDialog
-from etcd_dr.workflows.recovery.read_only_steps import CheckRun, StepChecks
-from etcd_dr.workflows.recovery.version_survey import VersionSurvey
+from etcd_dr.workflows.recovery.execution.read_only_steps import CheckRun, StepChecks
+from etcd_dr.workflows.recovery.planning.platform import PlatformChecks, PlatformDialog
+from etcd_dr.workflows.recovery.planning.version_survey import VersionSurvey
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution, RecoveryPorts
 
 
 class KubeadmChecks(PlatformChecks):

@@ -20,7 +20,7 @@ from etcd_dr.ports.kubernetes import ClusterObjects
 from etcd_dr.workflows.kubeadm.access import call_api, planned_setup, read_live_settings
 from etcd_dr.workflows.kubeadm.kms_check import KmsResult
 from etcd_dr.workflows.kubeadm.machine_files import USUAL_ENCRYPTION_CONFIG
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 
 _CONFIG_MAP_DATA = ObjectField(2, "data")
 

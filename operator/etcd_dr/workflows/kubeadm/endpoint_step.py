@@ -24,7 +24,7 @@ from etcd_dr.domain.kubeadm.settings import (
 from etcd_dr.domain.kubeadm.steps import CheckMachines, UpdateEndpoint
 from etcd_dr.domain.nodes.keys import certificate_hosts
 from etcd_dr.domain.nodes.kubernetes_paths import KUBERNETES_DIRECTORY
-from etcd_dr.domain.recovery.journal import StepFacts, names_in
+from etcd_dr.domain.recovery.execution.journal import StepFacts, names_in
 from etcd_dr.errors import KubernetesError, NodeFault
 from etcd_dr.ports.kubernetes import ClusterObjects
 from etcd_dr.workflows.kubeadm.access import (
@@ -35,7 +35,7 @@ from etcd_dr.workflows.kubeadm.access import (
     read_live_settings,
     run_kubeadm,
 )
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 
 _KUBECONFIGS = tuple(
     f"{KUBERNETES_DIRECTORY}/{name}.conf"

@@ -18,9 +18,9 @@ from etcd_dr.domain.recovery import steps
 from etcd_dr.errors import RecoveryError
 from etcd_dr.ports.kubeadm import MachineFile
 from etcd_dr.workflows.kubeadm.access import Files, checked_list, kubeadm_node, planned_setup, registration_of
-from etcd_dr.workflows.recovery import member_steps
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.member_client import open_member_with_quorum
+from etcd_dr.workflows.recovery.steps import member_steps
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps.member_client import open_member_with_quorum
 
 _CATCH_UP_SECONDS = 600.0
 

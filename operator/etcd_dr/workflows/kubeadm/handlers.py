@@ -41,9 +41,9 @@ from etcd_dr.workflows.kubeadm import (
     version_steps,
     webhook_steps,
 )
-from etcd_dr.workflows.recovery import node_steps
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.platform_steps import (
+from etcd_dr.workflows.recovery.steps import node_steps
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps.platform import (
     STALE_CLIENTS_WARNING,
     AbortWarnings,
     PhaseScope,

@@ -20,7 +20,7 @@ from etcd_dr.domain.kubeadm.kms_plugins import locate_plugin
 from etcd_dr.domain.kubeadm.kubelet_settings import KubeletSettings
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.nodes.kms import DataKeys, KmsProvider, KmsValue, WrappedKey
-from etcd_dr.domain.recovery.blockers import with_override
+from etcd_dr.domain.recovery.checks.blockers import with_override
 from etcd_dr.errors import ConfigError, NodeFault, ToolMissing
 from etcd_dr.ports.encryption_at_rest import ReadKeys
 from etcd_dr.ports.kubeadm import PluginTrial
@@ -33,7 +33,7 @@ from etcd_dr.workflows.kubeadm.access import (
     with_files_of_node,
 )
 from etcd_dr.workflows.recovery.check_results import CheckResults
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 
 _SECRETS = b"/secrets/"
 _READ_RESOURCES = tuple({b"/configmaps/", *COLLECTIONS, *SEARCHED_COLLECTIONS})

@@ -22,7 +22,7 @@ from etcd_dr.domain.kubeadm.steps import (
     VerifyKubernetes,
 )
 from etcd_dr.domain.nodes.api_servers import control_plane_problems
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.recovery.plan import API_SERVER
 from etcd_dr.errors import KubernetesError, NodeError, NodeFault
 from etcd_dr.ports.kubernetes import ApiServer
@@ -36,8 +36,8 @@ from etcd_dr.workflows.kubeadm.api_server import (
 )
 from etcd_dr.workflows.kubeadm.webhook_steps import list_relaxed_webhooks
 from etcd_dr.workflows.kubeadm.worker_reports import HEARTBEAT_WAIT_SECONDS, await_workers, find_stranded_webhooks
-from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
-from etcd_dr.workflows.recovery.restored_keys import read_restored_revision
+from etcd_dr.workflows.recovery.steps.execution import ConditionNotMet, RecoveryExecution
+from etcd_dr.workflows.recovery.steps.restored_keys import read_restored_revision
 
 _LEADER_ELECTED_COMPONENTS = ("kube-controller-manager", "kube-scheduler")
 _FAILED_POD_PAUSE_SECONDS = 5.0

@@ -14,10 +14,10 @@ from etcd_dr.domain.kubeadm.worker_tasks import format_names
 from etcd_dr.domain.nodes.node_objects import NodeMarks
 from etcd_dr.domain.objects.relaxed_webhooks import WebhookExemption
 from etcd_dr.domain.objects.stored import StoredObject
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.workflows.kubeadm.access import kubeadm_node
 from etcd_dr.workflows.kubeadm.blueprint import Blueprint
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 
 ReadObjects = Callable[[Mapping[bytes, str]], Iterable[StoredObject]]
 

@@ -13,7 +13,7 @@ from etcd_dr.domain.kubeadm.reprovision_files import (
     KUBEADM_MANIFESTS,
 )
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
-from etcd_dr.domain.recovery.blockers import with_override
+from etcd_dr.domain.recovery.checks.blockers import with_override
 from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.errors import NodeFault, RecoveryError
 from etcd_dr.ports.kubeadm import MachineFile
@@ -28,7 +28,7 @@ from etcd_dr.workflows.kubeadm.access import (
 from etcd_dr.workflows.kubeadm.kms_check import KmsResult
 from etcd_dr.workflows.kubeadm.reprovision_check import check_reprovision_files
 from etcd_dr.workflows.recovery.check_results import CheckResults
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 
 _DEVICES = "/sys/class/net"
 USUAL_ENCRYPTION_CONFIG = "/etc/kubernetes/enc/enc.yaml"

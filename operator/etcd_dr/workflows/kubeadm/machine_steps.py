@@ -32,7 +32,7 @@ from etcd_dr.domain.kubeadm.steps import (
     StartKubelet,
 )
 from etcd_dr.domain.nodes.node_objects import MachineName, NodeMarks, find_node, find_old_nodes
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.errors import Cancelled, NodeError, NodeFault
 from etcd_dr.ports.kubeadm import MachineFile
 from etcd_dr.ports.kubernetes import ClusterObjects
@@ -54,10 +54,14 @@ from etcd_dr.workflows.kubeadm.access import (
     run_kubeadm,
     shared_files,
 )
-from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
-from etcd_dr.workflows.recovery.member_client import open_member_with_quorum
-from etcd_dr.workflows.recovery.member_steps import RETRYABLE_MEMBERSHIP_REASONS, find_by_peer_urls, remove_by_peer_urls
-from etcd_dr.workflows.recovery.restored_keys import delete_restored_keys
+from etcd_dr.workflows.recovery.steps.execution import ConditionNotMet, RecoveryExecution
+from etcd_dr.workflows.recovery.steps.member_client import open_member_with_quorum
+from etcd_dr.workflows.recovery.steps.member_steps import (
+    RETRYABLE_MEMBERSHIP_REASONS,
+    find_by_peer_urls,
+    remove_by_peer_urls,
+)
+from etcd_dr.workflows.recovery.steps.restored_keys import delete_restored_keys
 
 # The add-on phase would overwrite a customized kube-proxy or CoreDNS, and `mark_node` replaces mark-control-plane.
 _SKIPPED_INIT_PHASES = "preflight,certs,kubeconfig,etcd,mark-control-plane,addon"

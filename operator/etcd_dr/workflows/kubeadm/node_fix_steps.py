@@ -9,11 +9,11 @@ from etcd_dr.domain.kubeadm.steps import (
     StartStoppedKubelet,
 )
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.errors import NodeFault
 from etcd_dr.ports.control_plane import KUBELET_STOPPED, KubeletNode
-from etcd_dr.workflows.recovery import node_steps
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps import node_steps
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 
 
 def renew_certificates(step: RenewCertificates, execution: RecoveryExecution) -> StepFacts:

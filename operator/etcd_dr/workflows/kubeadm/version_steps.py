@@ -12,16 +12,16 @@ from etcd_dr.domain.kubeadm.former_manifests import choose_manifests
 from etcd_dr.domain.kubeadm.kubelet_advice import KUBELET_NEWER, is_newer
 from etcd_dr.domain.kubeadm.steps import AwaitApiServer, StageManifests, SwitchManifests, VerifyVersions
 from etcd_dr.domain.kubernetes_version import image_version, minor_release, parse_version
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.checks.restored_control_plane import ETCD
+from etcd_dr.domain.recovery.checks.version_advice import KUBELET_VERSION
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.recovery.plan import API_SERVER
-from etcd_dr.domain.recovery.restored_control_plane import ETCD
-from etcd_dr.domain.recovery.version_advice import KUBELET_VERSION
 from etcd_dr.errors import NodeFault, SnapshotNotFound
 from etcd_dr.workflows.kubeadm.api_server import ApiServerInaccessible, open_api_server
 from etcd_dr.workflows.nodes.examine_setup import examine_setup
-from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
-from etcd_dr.workflows.recovery.node_steps import trusted_snapshots
-from etcd_dr.workflows.recovery.version_survey import read_restored_control_plane
+from etcd_dr.workflows.recovery.planning.version_survey import read_restored_control_plane
+from etcd_dr.workflows.recovery.steps.execution import ConditionNotMet, RecoveryExecution
+from etcd_dr.workflows.recovery.steps.node_steps import trusted_snapshots
 
 _MAX_MANIFEST_BYTES = 1 << 20
 _START_AGAIN = "Abort this recovery, and start again."

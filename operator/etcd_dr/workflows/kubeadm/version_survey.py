@@ -13,14 +13,14 @@ from etcd_dr.domain.kubeadm.version_rollback import KubeadmVersionComparison
 from etcd_dr.domain.kubernetes_version import minor_releases
 from etcd_dr.domain.nodes.installation import Installation
 from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.checks.version_comparison import RunningVersions
 from etcd_dr.domain.recovery.plan import API_SERVER, Plan
-from etcd_dr.domain.recovery.version_comparison import RunningVersions
 from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.domain.snapshots.static_pod_files import find_references, parse_static_pod
 from etcd_dr.errors import Cancelled, EtcdDrError, NothingPossible
 from etcd_dr.ports.control_plane import KubeletNode
 from etcd_dr.workflows.control_plane_files import file_exists
-from etcd_dr.workflows.recovery.version_survey import VersionSurvey
+from etcd_dr.workflows.recovery.planning.version_survey import VersionSurvey
 
 
 def compare_with_static_pods(survey: VersionSurvey, running: RunningVersions) -> KubeadmVersionComparison:

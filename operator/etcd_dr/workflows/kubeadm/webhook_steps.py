@@ -13,13 +13,13 @@ from etcd_dr.concurrency import start_call
 from etcd_dr.domain.kubeadm.machine_findings import exemptions_of
 from etcd_dr.domain.kubeadm.steps import AwaitNodes, RelaxWebhooks, RestoreWebhooks
 from etcd_dr.domain.objects.relaxed_webhooks import CONDITION_NAME, WebhookExemption, restore_webhooks_hint
-from etcd_dr.domain.recovery.journal import StepFacts, names_in
+from etcd_dr.domain.recovery.execution.journal import StepFacts, names_in
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import EtcdDrError, KubernetesError
 from etcd_dr.ports.kubernetes import ApiServer
 from etcd_dr.workflows.kubeadm.access import call_server, checked_facts, planned_setup
 from etcd_dr.workflows.kubeadm.api_server import ApiServerInaccessible, open_api_server
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 
 _INTERVAL_SECONDS = 0.5
 _RESTORE_ATTEMPTS = 3

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from etcd_dr.domain.kubeadm.machine_findings import exemptions_of, relaxes_webhooks
-from etcd_dr.domain.recovery.journal import StepFacts, names_in
+from etcd_dr.domain.recovery.execution.journal import StepFacts, names_in
 from etcd_dr.domain.stale_state import fail_open_hint
 from etcd_dr.hints import hint
 from etcd_dr.ports.kubernetes import ApiServer, ServiceWebhook
 from etcd_dr.workflows.kubeadm.access import checked_facts
 from etcd_dr.workflows.kubeadm.api_server import ApiServerPoller
-from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
+from etcd_dr.workflows.recovery.steps.execution import ConditionNotMet, RecoveryExecution
 
 HEARTBEAT_WAIT_SECONDS = 30.0
 """How long a running kubelet can take to report. It renews its lease every 10 seconds, with a timeout of 10 seconds."""

@@ -45,8 +45,8 @@ from etcd_dr.workflows.defragmentation_record import read_maintenance_record, wr
 from etcd_dr.workflows.health.observe_cluster import reachable_url
 from etcd_dr.workflows.journal.lock import read_lock
 from etcd_dr.workflows.pinning import connect_to_member
-from etcd_dr.workflows.recovery.execution import RecoveryLimits
-from etcd_dr.workflows.recovery.member_steps import await_compaction
+from etcd_dr.workflows.recovery.steps.execution import RecoveryLimits
+from etcd_dr.workflows.recovery.steps.member_steps import await_compaction
 from etcd_dr.workflows.snapshots.folders import parse_folder_name
 from etcd_dr.workflows.snapshots.slots import find_active_claim
 

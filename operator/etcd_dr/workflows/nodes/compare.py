@@ -38,9 +38,9 @@ from etcd_dr.domain.nodes.keys import (
     read_flags,
 )
 from etcd_dr.domain.platforms import platform_of_files
-from etcd_dr.domain.snapshots.backup_rules import BackupRules
 from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile, find_control_plane_file, parse_name
 from etcd_dr.domain.snapshots.key_files import has_key_file_name, is_key_file
+from etcd_dr.domain.snapshots.platform import BackupRules
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.stale_state import StaleKubernetesState
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, NodeError, NodeUnreachable

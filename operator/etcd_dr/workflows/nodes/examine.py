@@ -16,7 +16,7 @@ from etcd_dr.config.connections import NodeSection
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate, should_recheck
-from etcd_dr.domain.health.findings.platforms import PlatformFindings
+from etcd_dr.domain.health.findings.platform import PlatformFindings
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.cluster_view import listed_alarms
 from etcd_dr.domain.members.observation import Observation

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 
 from etcd_dr.errors import KubernetesError
 from etcd_dr.ports.control_plane import ControlPlane, SchedulingBlocker
-from etcd_dr.workflows.recovery.platform_checks import PlatformChecks, PlatformDialog
-from etcd_dr.workflows.recovery.run import unblock_scheduling
+from etcd_dr.workflows.recovery.execution.run import unblock_scheduling
+from etcd_dr.workflows.recovery.planning.platform import PlatformChecks, PlatformDialog
 
 BLOCKING_EXPLANATION = (
     "Pods in which etcd is running are not affected. New pods stay Pending because of a scheduling gate. If etcd is "

@@ -10,8 +10,8 @@ from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.ports.pods import Volumes
 from etcd_dr.workflows.pods import volume_steps
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.platform_steps import AbortWarnings, PlatformSteps, handler
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps.platform import AbortWarnings, PlatformSteps, handler
 
 
 class PodsSteps(PlatformSteps):

@@ -18,12 +18,12 @@ from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.pods.statefulset import ABANDONED_ANNOTATION
 from etcd_dr.domain.pods.steps import AbandonVolumes, BindVolume, CheckVolumes, ReserveVolume
 from etcd_dr.domain.pods.volumes import RELEASED_AT_ANNOTATION, find_volume_problems
-from etcd_dr.domain.recovery.journal import EntryKind, StepFacts
+from etcd_dr.domain.recovery.execution.journal import EntryKind, StepFacts
 from etcd_dr.errors import KubernetesError, NodeFault, ResourceConflict, UsageError, VerificationFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.pods import Volumes
-from etcd_dr.workflows.recovery.execution import ConditionNotMet, PlatformAccess, RecoveryExecution
+from etcd_dr.workflows.recovery.steps.execution import ConditionNotMet, PlatformAccess, RecoveryExecution
 
 _CLEARED_ANNOTATIONS = {ABANDONED_ANNOTATION: "", RELEASED_AT_ANNOTATION: ""}
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.readiness.kit import failed_check, passed_check
-from etcd_dr.domain.recovery.blockers import ignorable_checks
+from etcd_dr.domain.recovery.checks.blockers import ignorable_checks
 from etcd_dr.errors import Cancelled, CheckFailed, EtcdDrError
 from etcd_dr.hints import hint
 

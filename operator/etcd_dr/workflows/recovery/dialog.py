@@ -12,15 +12,15 @@ from typing import Protocol
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.recovery.assessment import MemberAssessment, UserDeclaration
 from etcd_dr.domain.recovery.candidate import Ambiguity, Candidate, RestoreAlternative
-from etcd_dr.domain.recovery.journal import JournalEntry
-from etcd_dr.domain.recovery.method_choice import RecoveryChoice
+from etcd_dr.domain.recovery.checks.version_comparison import VersionComparison
+from etcd_dr.domain.recovery.execution.journal import JournalEntry
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
 from etcd_dr.domain.recovery.steps import ManualStep
-from etcd_dr.domain.recovery.version_comparison import VersionComparison
 from etcd_dr.domain.snapshots.selection import Selector
 from etcd_dr.errors import EtcdDrError
-from etcd_dr.workflows.recovery.overview import RecoveryOverview
-from etcd_dr.workflows.recovery.platform_checks import PlatformDialog
+from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
+from etcd_dr.workflows.recovery.planning.platform import PlatformDialog
 
 CANCELED_WITHOUT_CHANGES = "the recovery was canceled before any changes were made"
 

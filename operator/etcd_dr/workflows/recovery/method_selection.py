@@ -1,6 +1,6 @@
 """The first two stages of a restore: inspect the cluster, and choose the recovery method.
 
-The rules are in `domain/recovery/method_choice.py` and `method_order.py`. This module applies them in order, asks the
+The rules are in `domain/recovery/planning/method_choice.py` and `method_order.py`. This module applies them in order, asks the
 user where they leave a choice, and assesses the cluster again when an answer changes the inputs.
 """
 
@@ -9,16 +9,16 @@ from __future__ import annotations
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 
-from etcd_dr.domain.recovery import method_choice as rules
 from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
-from etcd_dr.domain.recovery.method_choice import RecoveryChoice
-from etcd_dr.domain.recovery.method_order import is_serving_without_data_loss, method_for_new_machines
-from etcd_dr.domain.recovery.planner import build_no_method_error
+from etcd_dr.domain.recovery.planning import method_choice as rules
+from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
+from etcd_dr.domain.recovery.planning.method_order import is_serving_without_data_loss, method_for_new_machines
+from etcd_dr.domain.recovery.planning.planner import build_no_method_error
 from etcd_dr.errors import Cancelled, EtcdDrError, NothingPossible, RecoveryLocked
 from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
 from etcd_dr.workflows.recovery.dialog import CANCELED_WITHOUT_CHANGES, RecoveryDialog, RestoreRequest
-from etcd_dr.workflows.recovery.overview import RecoveryOverview
+from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.session import RecoverySession
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 

@@ -8,18 +8,18 @@ from dataclasses import dataclass
 
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.readiness.kit import skipped_check
-from etcd_dr.domain.recovery.blockers import check_environment
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.checks.blockers import check_environment
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.workload_plan import deletable_nodes, require_no_destruction, with_deleted_nodes
+from etcd_dr.domain.recovery.planning.workload_plan import deletable_nodes, require_no_destruction, with_deleted_nodes
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.workflows.recovery.check_results import CheckResults
-from etcd_dr.workflows.recovery.checked_plan import CheckedSteps, make_checked_plan
+from etcd_dr.workflows.recovery.checks.checked_plan import CheckedSteps, make_checked_plan
+from etcd_dr.workflows.recovery.checks.dry_run_record import record_dry_run
 from etcd_dr.workflows.recovery.dialog import RecoveryDialog, RestoreRequest
-from etcd_dr.workflows.recovery.dry_run_record import record_dry_run
+from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome, run_plan
 from etcd_dr.workflows.recovery.method_selection import choose_method, inspect_cluster, offer_precautions
-from etcd_dr.workflows.recovery.run import RecoveryOutcome, run_plan
 from etcd_dr.workflows.recovery.session import RecoverySession
 
 

@@ -14,10 +14,10 @@ from typing import Protocol, Self
 from etcd_dr.config.target import Target
 from etcd_dr.domain.recovery.assessment import QuorumStatus, UserDeclaration
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions
-from etcd_dr.domain.recovery.current_state import CurrentClusterState
-from etcd_dr.domain.recovery.journal import RecoveryLock
-from etcd_dr.domain.recovery.method_choice import NO_CHOICE, RecoveryChoice
+from etcd_dr.domain.recovery.execution.journal import RecoveryLock
+from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
+from etcd_dr.domain.recovery.planning.method_choice import NO_CHOICE, RecoveryChoice
 from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.selection import trust_snapshots
@@ -35,15 +35,15 @@ from etcd_dr.workflows.journal.lock import read_lock
 from etcd_dr.workflows.journal.status import select_recovery_id
 from etcd_dr.workflows.nodes.absent_machines import AbsentMachines
 from etcd_dr.workflows.nodes.compare import RestoreEnvironment
-from etcd_dr.workflows.recovery.assess import AssessmentResult, AssessPorts, assess_cluster
-from etcd_dr.workflows.recovery.drafting import PlanDraft, PlanDrafter
-from etcd_dr.workflows.recovery.encryption import encryption_warnings, inherit_encryption, lacks_recipients
-from etcd_dr.workflows.recovery.execution import RecoveryPorts
-from etcd_dr.workflows.recovery.overview import RecoveryOverview, build_overview
-from etcd_dr.workflows.recovery.plan import current_plan_facts
-from etcd_dr.workflows.recovery.platform_checks import PlatformChecks
+from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult, AssessPorts, assess_cluster
+from etcd_dr.workflows.recovery.planning.drafting import PlanDraft, PlanDrafter
+from etcd_dr.workflows.recovery.planning.encryption import encryption_warnings, inherit_encryption, lacks_recipients
+from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview, build_overview
+from etcd_dr.workflows.recovery.planning.platform import PlatformChecks
+from etcd_dr.workflows.recovery.planning.proposal import current_plan_facts
+from etcd_dr.workflows.recovery.planning.workload_preview import needs_preview, preview_workloads
+from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.toolset import RecoveryToolset
-from etcd_dr.workflows.recovery.workload_preview import needs_preview, preview_workloads
 from etcd_dr.workflows.store_writes import with_more_stores
 
 _MAX_NEW_BACKUPS = 20

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 
-from etcd_dr.domain.recovery.method_choice import NO_CHOICE, RecoveryChoice
+from etcd_dr.domain.recovery.checks.version_comparison import VersionComparison
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.planner import choose_candidate
-from etcd_dr.domain.recovery.version_comparison import VersionComparison
+from etcd_dr.domain.recovery.planning.method_choice import NO_CHOICE, RecoveryChoice
+from etcd_dr.domain.recovery.planning.planner import choose_candidate
 from etcd_dr.workflows.recovery.check_results import CheckResults
-from etcd_dr.workflows.recovery.checked_plan import make_checked_plan
+from etcd_dr.workflows.recovery.checks.checked_plan import make_checked_plan
 from etcd_dr.workflows.recovery.dialog import PlanningDialog, RestoreRequest
 from etcd_dr.workflows.recovery.method_selection import Selection
-from etcd_dr.workflows.recovery.overview import RecoveryOverview
+from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.session import RecoverySession
 
 

@@ -26,7 +26,7 @@ from etcd_dr.domain.changes.change_log import RestorePoint
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH, DatabaseStatus
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.recovery.versions import server_version
+from etcd_dr.domain.recovery.planning.etcd_versions import server_version
 from etcd_dr.domain.snapshots.revision_bump import bump_for, highest_logged
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import drill_disk_space_bytes

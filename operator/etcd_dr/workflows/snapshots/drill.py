@@ -37,7 +37,7 @@ from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.log_causes import format_log_excerpt
 from etcd_dr.domain.nodes.expectations import Expectations
-from etcd_dr.domain.recovery.versions import server_version
+from etcd_dr.domain.recovery.planning.etcd_versions import server_version
 from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
 from etcd_dr.domain.snapshots.snapshot import Snapshot

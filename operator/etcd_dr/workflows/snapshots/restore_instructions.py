@@ -12,9 +12,9 @@ from shlex import quote
 from etcd_dr import boltdb
 from etcd_dr.domain.etcd_version import ETCDCTL_34_RESTORE_WARNING, EtcdVersion, manual_restore_command, restore_tool
 from etcd_dr.domain.nodes.distributions import K0S, K3S, RKE2, DistributionServer
-from etcd_dr.domain.snapshots.backup_rules import BackupRules, ManualRestore
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import Manifest, membership_options
+from etcd_dr.domain.snapshots.platform import BackupRules, ManualRestore
 from etcd_dr.domain.snapshots.revision_bump import bump_for
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.workflows.snapshots.fetch import FetchedDatabase

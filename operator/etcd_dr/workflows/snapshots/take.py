@@ -35,11 +35,11 @@ from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.snapshots.ancestry import Relation
-from etcd_dr.domain.snapshots.backup_rules import BackupRules
 from etcd_dr.domain.snapshots.clones import CLONE_HINT, describe_clone
 from etcd_dr.domain.snapshots.key_files import find_key_file_problem
 from etcd_dr.domain.snapshots.manifest import ControlPlaneFilesFacts, KeyFileTrial, Manifest, SourceFacts
 from etcd_dr.domain.snapshots.member_choice import MemberChoice, RankedMember, choose_member, no_candidate_error
+from etcd_dr.domain.snapshots.platform import BackupRules
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification, VerificationResult
 from etcd_dr.domain.snapshots.version_changes import with_manifest_versions

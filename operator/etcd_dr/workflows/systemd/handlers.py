@@ -6,7 +6,7 @@ from etcd_dr.domain.kubeadm.steps import StartStoppedKubelet
 from etcd_dr.ports.control_plane import KubeletNode
 from etcd_dr.workflows.kubeadm import node_fix_steps
 from etcd_dr.workflows.kubeadm.handlers import KubeadmSteps
-from etcd_dr.workflows.recovery.platform_steps import handler
+from etcd_dr.workflows.recovery.steps.platform import handler
 
 
 class SystemdSteps(KubeadmSteps):

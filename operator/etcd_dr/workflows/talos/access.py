@@ -16,7 +16,7 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.ports.talos import TalosAdmin, TalosFleet
 from etcd_dr.workflows.reconnect import repeat_if_dropped
-from etcd_dr.workflows.recovery.execution import PlatformAccess, RecoveryExecution, RecoveryPorts, ResultT
+from etcd_dr.workflows.recovery.steps.execution import PlatformAccess, RecoveryExecution, RecoveryPorts, ResultT
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,12 +10,12 @@ from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.recovery.assessment import Assessment, AssessmentInput, NodeInspection
-from etcd_dr.domain.recovery.assessor import assess
+from etcd_dr.domain.recovery.inspection.assessor import assess
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.talos.machine_config import StoredConfig
 from etcd_dr.domain.talos.new_machines import plan_moves, with_moves
 from etcd_dr.domain.talos.reports import maintenance_machine
-from etcd_dr.workflows.recovery.assess import AssessPorts, EvidenceReader
+from etcd_dr.workflows.recovery.inspection.assess import AssessPorts, EvidenceReader
 from etcd_dr.workflows.talos.config_files import with_stored_configs
 
 

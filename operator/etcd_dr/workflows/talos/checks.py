@@ -10,8 +10,8 @@ from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.readiness.kit import passed_check, skipped_check
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from etcd_dr.domain.recovery.checks.version_comparison import RunningVersions, VersionComparison
 from etcd_dr.domain.recovery.plan import API_SERVER, Plan
-from etcd_dr.domain.recovery.version_comparison import RunningVersions, VersionComparison
 from etcd_dr.domain.talos.machine_config import parse_machine_config
 from etcd_dr.domain.talos.reports import maintenance_machine, talos_report
 from etcd_dr.domain.talos.steps import TalosCheckConfig, TalosCompareConfigs, TalosPreflight, config_steps
@@ -19,11 +19,11 @@ from etcd_dr.domain.talos.version_advice import TalosVersionComparison
 from etcd_dr.errors import Cancelled, EtcdDrError
 from etcd_dr.ports.talos import TalosFleet
 from etcd_dr.workflows.recovery.check_results import CheckResults
-from etcd_dr.workflows.recovery.execution import RecoveryPorts
-from etcd_dr.workflows.recovery.platform_checks import PlatformChecks
-from etcd_dr.workflows.recovery.preflight import check_this_machine
-from etcd_dr.workflows.recovery.read_only_steps import CheckRun, StepChecks
-from etcd_dr.workflows.recovery.version_survey import VersionSurvey
+from etcd_dr.workflows.recovery.execution.read_only_steps import CheckRun, StepChecks
+from etcd_dr.workflows.recovery.planning.platform import PlatformChecks
+from etcd_dr.workflows.recovery.planning.version_survey import VersionSurvey
+from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
+from etcd_dr.workflows.recovery.steps.preflight import check_this_machine
 from etcd_dr.workflows.talos.config_check import check_configs, find_config_differences, read_configs
 
 _SECRETS_CHECK = "secrets"

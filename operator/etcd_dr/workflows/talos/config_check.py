@@ -9,8 +9,8 @@ from functools import partial
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
-from etcd_dr.domain.recovery.blockers import check_environment
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.checks.blockers import check_environment
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
 from etcd_dr.domain.talos.config_comparison import ExpectedSecrets, check_firewalls, compare_secrets
@@ -21,8 +21,8 @@ from etcd_dr.domain.talos.steps import TalosAwaitMembers, TalosCompareConfigs, c
 from etcd_dr.domain.talos.versions import compare_with_survivors
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.check_results import CheckResults
-from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPorts
-from etcd_dr.workflows.recovery.source_data import source_file
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution, RecoveryPorts
+from etcd_dr.workflows.recovery.steps.source_data import source_file
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.control_plane_data import ControlPlaneData, read_control_plane_data
 from etcd_dr.workflows.snapshots.key_files import try_key_file

@@ -30,7 +30,7 @@ from etcd_dr.hints import hint
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.control_plane_files import read_control_plane_files
-from etcd_dr.workflows.recovery.execution import RecoveryPorts
+from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.talos.access import talos_access
 

@@ -10,13 +10,13 @@ import re
 from itertools import takewhile
 
 from etcd_dr import boltdb
-from etcd_dr.domain.recovery.journal import EntryKind, StepFacts
+from etcd_dr.domain.recovery.execution.journal import EntryKind, StepFacts
 from etcd_dr.domain.talos.node_state import DATA_DIRECTORY
 from etcd_dr.domain.talos.steps import TalosCopyData
 from etcd_dr.errors import EtcdError, NodeFault
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.source_data import save_snapshot
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps.source_data import save_snapshot
 from etcd_dr.workflows.talos.access import open_talos_node, run_transfer, save_talos_file
 
 _MAX_COPY_ATTEMPTS = 3

@@ -22,8 +22,8 @@ from etcd_dr.domain.talos.steps import (
     TalosVerifyCluster,
     TalosWipe,
 )
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.platform_steps import AbortWarnings, PlatformSteps, StepHandler, handler
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps.platform import AbortWarnings, PlatformSteps, StepHandler, handler
 from etcd_dr.workflows.talos import (
     config_check,
     data_backup,

@@ -13,15 +13,15 @@ from urllib.parse import urlsplit
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import Member, format_etcd_id
 from etcd_dr.domain.members.urls import url_host_port
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.talos.advice import talosctl, wipe_etcd_command
 from etcd_dr.domain.talos.methods import REPLACE_CONTAINER
 from etcd_dr.domain.talos.steps import TalosAwaitMembers
 from etcd_dr.errors import EtcdError, NodeFault
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.member_poll import poll_members
-from etcd_dr.workflows.recovery.member_steps import RETRYABLE_MEMBERSHIP_REASONS
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps.member_poll import poll_members
+from etcd_dr.workflows.recovery.steps.member_steps import RETRYABLE_MEMBERSHIP_REASONS
 from etcd_dr.workflows.talos.member_client import open_talos_member
 from etcd_dr.workflows.talos.node_steps import inspect_talos_node, read_boot_id, reboot_and_wait
 

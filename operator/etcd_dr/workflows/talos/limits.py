@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
-from etcd_dr.workflows.recovery.execution import RecoveryLimits
+from etcd_dr.workflows.recovery.steps.execution import RecoveryLimits
 
 TALOS_LIMITS = RecoveryLimits(call_deadline=10.0, poll_interval_seconds=1.0)
 """The minimum timeouts on Talos, based on measurements of a healthy node plus a margin."""

@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.talos.config_comparison import ENDPOINT
 from etcd_dr.domain.talos.methods import bootstrap_obstacle, join_obstacle
@@ -28,7 +28,7 @@ from etcd_dr.domain.talos.steps import (
 )
 from etcd_dr.errors import AccessDenied, EtcdError, MemberTimeout, MemberUnreachable, NodeFault, TlsRefused
 from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
-from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution, RecoveryPorts
+from etcd_dr.workflows.recovery.steps.execution import ConditionNotMet, RecoveryExecution, RecoveryPorts
 from etcd_dr.workflows.talos.access import open_talos_node, talos_access
 from etcd_dr.workflows.talos.config_check import read_configs, read_peers
 from etcd_dr.workflows.talos.config_files import read_planned_config

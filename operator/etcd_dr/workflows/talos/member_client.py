@@ -10,8 +10,8 @@ from etcd_dr.domain.cluster import Alarm, Member, MemberStatus
 from etcd_dr.errors import NodeFault
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.talos import TalosAdmin
-from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
-from etcd_dr.workflows.recovery.member_client import RecoveryMemberClient
+from etcd_dr.workflows.recovery.steps.execution import ConditionNotMet, RecoveryExecution
+from etcd_dr.workflows.recovery.steps.member_client import RecoveryMemberClient
 from etcd_dr.workflows.talos.access import open_talos_node
 from etcd_dr.workflows.talos.node_steps import describe_etcd_service, has_failed, inspect_talos_node, is_serving
 

@@ -27,7 +27,7 @@ from etcd_dr.domain.recovery.assessment import (
     MemberVerdict,
     NodeInspection,
 )
-from etcd_dr.domain.recovery.assessor import assess
+from etcd_dr.domain.recovery.inspection.assessor import assess
 from etcd_dr.domain.recovery.record_samples import RecordSample
 from etcd_dr.domain.talos.reports import talos_report
 from etcd_dr.domain.talos.secrets import TALOS_CA, ca_id_of, fingerprint_machine_config
@@ -37,7 +37,7 @@ from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.files import ScratchFile
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.reconnect import repeat_if_dropped
-from etcd_dr.workflows.recovery.member_data import members_with_relevant_wal, read_samples
+from etcd_dr.workflows.recovery.inspection.member_data import members_with_relevant_wal, read_samples
 from etcd_dr.workflows.talos.disaster_copy import DisasterCopyDependencies
 from etcd_dr.workflows.talos.machine_configs import read_node_config
 from etcd_dr.workflows.talos.member_reader import open_member
@@ -97,7 +97,7 @@ def _compare_members(inputs: AssessmentInput, dependencies: TalosDataDependencie
     members = [assessment.member(name) for name in assessment.uncompared_members]
     if not members:
         return DataComparison()
-    from etcd_dr.workflows.recovery.compare_members import MemberComparer  # noqa: PLC0415  # loads numpy
+    from etcd_dr.workflows.recovery.inspection.compare_members import MemberComparer  # noqa: PLC0415  # loads numpy
 
     with ExitStack() as stack:
         comparer = MemberComparer(

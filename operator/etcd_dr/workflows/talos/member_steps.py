@@ -10,14 +10,14 @@ from collections.abc import Sequence
 from functools import partial
 
 from etcd_dr.domain.cluster import NEARLY_FULL_RATIO, Alarm
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.talos.node_state import ETCD_SPEC, etcd_quota_bytes
 from etcd_dr.domain.talos.steps import TalosCompactHistory, TalosDefragmentMember, TalosDisarmAlarms, TalosRemoveMember
 from etcd_dr.domain.text import singular_or_plural
 from etcd_dr.errors import AccessDenied, VerificationFailed
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.workflows.recovery import member_steps
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps import member_steps
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.talos.access import open_talos_node, using_etcd_api
 from etcd_dr.workflows.talos.member_client import open_talos_member
 

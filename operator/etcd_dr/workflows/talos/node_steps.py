@@ -29,7 +29,7 @@ from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.etcd import raise_if_forces_new_cluster
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.talos.disk_space import find_disk_shortages
 from etcd_dr.domain.talos.methods import (
     CLUSTER_TOKEN,
@@ -62,9 +62,9 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.talos import TalosAdmin, TalosFleet, TalosNode
 from etcd_dr.workflows.reconnect import CONNECTION_ERRORS
 from etcd_dr.workflows.recovery.check_results import CheckResults
-from etcd_dr.workflows.recovery.data_directories import built_directory
-from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
-from etcd_dr.workflows.recovery.preflight import check_this_machine
+from etcd_dr.workflows.recovery.steps.data_directories import built_directory
+from etcd_dr.workflows.recovery.steps.execution import ConditionNotMet, RecoveryExecution
+from etcd_dr.workflows.recovery.steps.preflight import check_this_machine
 from etcd_dr.workflows.talos.access import open_talos_node, run_transfer
 from etcd_dr.workflows.talos.config_check import joining_nodes
 from etcd_dr.workflows.talos.data_backup import copy_again, has_current_copy

@@ -7,12 +7,12 @@ from pathlib import Path
 
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.recovery.steps import FetchSurvivor
 from etcd_dr.domain.talos.node_state import DATABASE_FILE
 from etcd_dr.errors import RecoveryError
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.source_data import download_survivor, planned_source_bytes
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps.source_data import download_survivor, planned_source_bytes
 from etcd_dr.workflows.talos.access import save_talos_file
 
 

@@ -14,20 +14,20 @@ from etcd_dr import boltdb
 from etcd_dr.domain.cluster import Alarm
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.members.urls import url_host_port
-from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.talos.steps import TalosVerifyCluster
 from etcd_dr.errors import RevisionUnavailable, SnapshotDamaged
-from etcd_dr.workflows.recovery.cluster_steps import (
+from etcd_dr.workflows.recovery.steps.cluster_steps import (
     await_agreement,
     check_alarms,
     compare_hashes,
     compare_live,
     identify_members,
 )
-from etcd_dr.workflows.recovery.data_directories import predicted_hash
-from etcd_dr.workflows.recovery.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.promises import ReportedHash, check_revision
-from etcd_dr.workflows.recovery.source_data import save_snapshot
+from etcd_dr.workflows.recovery.steps.data_directories import predicted_hash
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps.promises import ReportedHash, check_revision
+from etcd_dr.workflows.recovery.steps.source_data import save_snapshot
 from etcd_dr.workflows.talos.access import open_talos_node, using_etcd_api
 from etcd_dr.workflows.talos.member_client import open_talos_member
 

@@ -11,7 +11,7 @@ import pytest
 from builders.recovery import make_empty_plan
 from etcd_dr.adapters.journal import DirectoryJournal
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
 from etcd_dr.errors import FileUnreadable
 from fakes.clock import START_TIME
 from fakes.durability import DurabilityTracker

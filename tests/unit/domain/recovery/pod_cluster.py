@@ -23,8 +23,8 @@ from etcd_dr.domain.recovery.assessment import (
     RevisionRegression,
 )
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions
-from etcd_dr.domain.recovery.situation import RecoverySituation
-from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.recovery.planning.situation import RecoverySituation
+from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Failure
 from fakes.catalog import State, catalog_of, snapshot

@@ -18,11 +18,11 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
     UserDeclaration,
 )
-from etcd_dr.domain.recovery.assessor import assess
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
+from etcd_dr.domain.recovery.inspection.assessor import assess
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin
-from etcd_dr.domain.recovery.planner import build_plan, propose_candidates
-from etcd_dr.domain.recovery.situation import RecoverySituation
+from etcd_dr.domain.recovery.planning.planner import build_plan, propose_candidates
+from etcd_dr.domain.recovery.planning.situation import RecoverySituation
 from etcd_dr.domain.talos.node_state import MountUsage, ServiceReport, TalosReport, TalosVersion
 from etcd_dr.domain.talos.reports import report_from_talos
 from etcd_dr.errors import Failure

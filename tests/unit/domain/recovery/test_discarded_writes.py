@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_dr.domain.recovery.discarded_writes import DiscardedWrites, summarize_discarded_writes
+from etcd_dr.domain.recovery.data_loss.discarded_writes import DiscardedWrites, summarize_discarded_writes
 from etcd_dr.domain.workloads.states import ComparedRecords
 from fakes.catalog import utc_time
 

@@ -8,7 +8,7 @@ from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.recovery.assessment import MemberHash
-from etcd_dr.domain.recovery.divergence import detect_divergence, plan_hash_request
+from etcd_dr.domain.recovery.inspection.divergence import detect_divergence, plan_hash_request
 from fakes.observations import healthy, member_id, with_all_responses, with_responses, with_unreachable, without_quorum
 
 

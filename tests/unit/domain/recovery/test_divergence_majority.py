@@ -7,7 +7,7 @@ import pytest
 from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.recovery.assessment import MemberHash
-from etcd_dr.domain.recovery.divergence import SMALL_DATABASE_BYTES, detect_divergence, plan_hash_request
+from etcd_dr.domain.recovery.inspection.divergence import SMALL_DATABASE_BYTES, detect_divergence, plan_hash_request
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from fakes.catalog import snapshot, with_verification
 from fakes.observations import healthy, member_id, with_all_responses, with_responses

@@ -15,7 +15,7 @@ from etcd_dr.domain.kubeadm.former_manifests import choose_manifests
 from etcd_dr.domain.nodes.installation import Installation, UpgradeBackup
 from etcd_dr.domain.objects.body import ObjectBody
 from etcd_dr.domain.objects.components import ClusterComponents, MirrorPod
-from etcd_dr.domain.recovery.restored_control_plane import RestoredControlPlane
+from etcd_dr.domain.recovery.checks.restored_control_plane import RestoredControlPlane
 from etcd_dr.errors import NothingPossible
 from fakes.clock import START_TIME
 

@@ -6,8 +6,14 @@ from datetime import timedelta
 
 import pytest
 
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryLock, RecoveryState
-from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
+from etcd_dr.domain.recovery.execution.journal import (
+    EntryKind,
+    JournalEntry,
+    JournalProgress,
+    RecoveryLock,
+    RecoveryState,
+)
+from etcd_dr.domain.recovery.execution.status import MonitoredRecovery, MonitoredRecoveryState
 from fakes.clock import START_TIME
 
 ID = "20260820T040100Z-000000000001"

@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 
 from builders.recovery import make_empty_plan
-from etcd_dr.domain.recovery.journal import (
+from etcd_dr.domain.recovery.execution.journal import (
     MAX_PLAN_BYTES,
     EntryKind,
     JournalEntry,

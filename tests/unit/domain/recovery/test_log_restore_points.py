@@ -12,7 +12,7 @@ from etcd_dr.domain.changes.selection import RestorePointSelection
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.recovery.assessment import Assessment, QuorumStatus
 from etcd_dr.domain.recovery.candidate import LogRestorePoint, PlanOptions
-from etcd_dr.domain.recovery.source_choice import (
+from etcd_dr.domain.recovery.planning.source_choice import (
     LogReadResult,
     SnapshotChoice,
     choose_snapshot,

@@ -18,14 +18,14 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
     RevisionRegression,
 )
-from etcd_dr.domain.recovery.later_writes import (
+from etcd_dr.domain.recovery.data_loss.later_writes import (
     LaterWrites,
     may_have_been_bootstrapped_since,
     shares_history,
     writes_after_restore_point,
     writes_missing_on,
 )
-from etcd_dr.domain.recovery.losses import (
+from etcd_dr.domain.recovery.data_loss.losses import (
     NO_LOSS,
     Loss,
     end_of_log_loss,

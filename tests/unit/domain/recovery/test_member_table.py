@@ -20,8 +20,8 @@ from etcd_dr.domain.recovery.assessment import (
     NodeInspection,
     QuorumStatus,
 )
-from etcd_dr.domain.recovery.member_table import MemberTable, build_member_table
-from etcd_dr.domain.recovery.quorum_status import assess_quorum
+from etcd_dr.domain.recovery.inspection.member_table import MemberTable, build_member_table
+from etcd_dr.domain.recovery.inspection.quorum_status import assess_quorum
 from etcd_dr.domain.snapshots.manifest import TopologyMember
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Failure

@@ -9,17 +9,17 @@ import pytest
 from etcd_dr.domain.cluster import compute_cluster_id, compute_member_id, format_etcd_id
 from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.domain.recovery.assessment import AssessmentInput
-from etcd_dr.domain.recovery.assessor import assess
 from etcd_dr.domain.recovery.candidate import LogRestorePoint
-from etcd_dr.domain.recovery.new_cluster import (
+from etcd_dr.domain.recovery.inspection.assessor import assess
+from etcd_dr.domain.recovery.plan import ExpectedCluster, ExpectedMember, SourceChoice
+from etcd_dr.domain.recovery.planning.new_cluster import (
     NewClusterSpec,
     NewMembers,
     add_alarm_steps,
     add_build_steps,
     expected_ids,
 )
-from etcd_dr.domain.recovery.plan import ExpectedCluster, ExpectedMember, SourceChoice
-from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.recovery.planning.step_list import StepList
 from fakes.catalog import catalog_of
 from fakes.clock import START_TIME
 

@@ -25,7 +25,8 @@ from etcd_dr.domain.recovery.candidate import (
     LogRestorePoint,
     MissingControlPlaneFiles,
 )
-from etcd_dr.domain.recovery.new_cluster import (
+from etcd_dr.domain.recovery.plan import SourceChoice
+from etcd_dr.domain.recovery.planning.new_cluster import (
     NewClusterSpec,
     QuotaUsage,
     choose_new_members,
@@ -33,8 +34,7 @@ from etcd_dr.domain.recovery.new_cluster import (
     quota_increase_steps,
     quota_usage_by_member,
 )
-from etcd_dr.domain.recovery.plan import SourceChoice
-from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.recovery.steps import RemoveAddresses
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 

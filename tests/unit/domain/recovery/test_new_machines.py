@@ -8,8 +8,8 @@ from builders.planning import ALL_MEMBERS, PlanningHarness
 from etcd_dr.domain.kubeadm.steps import JoinControlPlane
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.method_order import method_for_new_machines
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.planning.method_order import method_for_new_machines
 from etcd_dr.domain.snapshots.selection import parse_selector
 from etcd_dr.errors import UsageError
 

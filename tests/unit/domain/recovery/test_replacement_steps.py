@@ -31,14 +31,14 @@ from etcd_dr.domain.recovery.candidate import (
     PlanOptions,
     RecoveryMethod,
 )
-from etcd_dr.domain.recovery.replacement import (
+from etcd_dr.domain.recovery.planning.replacement import (
     is_stray_member,
     replaced_members,
     replacement_candidates,
     snapshot_before_replacement,
     verify_replaced,
 )
-from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 
 RATES = RestoreRates(stop_seconds=10, start_seconds=10, election_seconds=5, place_bytes_per_second=100)

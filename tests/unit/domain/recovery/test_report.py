@@ -6,10 +6,10 @@ from datetime import UTC, datetime, timedelta
 
 from builders.recovery import make_empty_plan
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, StepFacts
-from etcd_dr.domain.recovery.losses import Loss
+from etcd_dr.domain.recovery.data_loss.losses import Loss
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, StepFacts
 from etcd_dr.domain.recovery.plan import MemberFact, Plan, PlanFacts
-from etcd_dr.domain.recovery.report import compose_report, format_actual_loss, report_markdown
+from etcd_dr.domain.recovery.reporting.report import compose_report, format_actual_loss, report_markdown
 from etcd_dr.domain.recovery.steps import (
     AwaitCluster,
     CopyData,

@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 
 from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, PlanOptions
-from etcd_dr.domain.recovery.source_choice import SnapshotChoice, choose_snapshot, snapshot_source
+from etcd_dr.domain.recovery.planning.source_choice import SnapshotChoice, choose_snapshot, snapshot_source
 from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog, StoreCatalog, VanishedSnapshot
 from etcd_dr.domain.snapshots.hidden import HiddenSnapshot

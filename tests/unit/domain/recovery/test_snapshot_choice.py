@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from etcd_dr.domain.recovery.candidate import PlanOptions
-from etcd_dr.domain.recovery.source_choice import choose_snapshot
+from etcd_dr.domain.recovery.planning.source_choice import choose_snapshot
 from etcd_dr.domain.snapshots.catalog import Catalog, VanishedSnapshot
 from etcd_dr.domain.snapshots.mass_deletion import PINNED_BY
 from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin

@@ -21,8 +21,8 @@ from etcd_dr.domain.members.observation import NOT_PROBED
 from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
-from etcd_dr.domain.recovery.losses import NO_LOSS
-from etcd_dr.domain.recovery.start_and_repair import (
+from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
+from etcd_dr.domain.recovery.planning.start_and_repair import (
     alarm_repairs,
     initial_cluster_for_join,
     no_action_candidate,
@@ -30,7 +30,7 @@ from etcd_dr.domain.recovery.start_and_repair import (
     start_candidate,
     startable_members,
 )
-from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 
 RATES = RestoreRates(defragment_bytes_per_second=100, election_seconds=5)

@@ -10,8 +10,8 @@ from builders.planner_input import (
 )
 from etcd_dr.domain.kubeadm.kubernetes_plan import start_first_api_server
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.planning_rules import PlanningRules
-from etcd_dr.domain.recovery.step_list import StepList
+from etcd_dr.domain.recovery.planning.platform import PlanningRules
+from etcd_dr.domain.recovery.planning.step_list import StepList
 
 
 def test_numbers_the_steps_from_one() -> None:

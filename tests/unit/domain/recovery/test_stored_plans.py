@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from builders.planning import PlanningHarness
-from etcd_dr.domain.recovery.journal import parse_plan_file, parse_recovery_record, plan_document
+from etcd_dr.domain.recovery.execution.journal import parse_plan_file, parse_recovery_record, plan_document
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import JournalDamaged
 

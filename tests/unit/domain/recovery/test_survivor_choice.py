@@ -9,7 +9,7 @@ import pytest
 from builders.planning import PlanningHarness
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, PlanOptions
-from etcd_dr.domain.recovery.source_choice import SurvivorChoice, choose_survivor, unreadable_member_notes
+from etcd_dr.domain.recovery.planning.source_choice import SurvivorChoice, choose_survivor, unreadable_member_notes
 from fakes.clock import START_TIME
 
 

@@ -17,10 +17,10 @@ from etcd_dr.domain.recovery.assessment import (
     UserDeclaration,
 )
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from etcd_dr.domain.recovery.new_cluster import expected_ids
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.planner import propose_candidates
-from etcd_dr.domain.recovery.situation import RecoverySituation
+from etcd_dr.domain.recovery.planning.new_cluster import expected_ids
+from etcd_dr.domain.recovery.planning.planner import propose_candidates
+from etcd_dr.domain.recovery.planning.situation import RecoverySituation
 from etcd_dr.domain.talos import reports
 from etcd_dr.domain.talos.methods import IN_CONTAINER, REPLACE_CONTAINER, join_obstacle
 from etcd_dr.domain.talos.steps import (

@@ -14,7 +14,7 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
 )
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.new_cluster import choose_new_members
+from etcd_dr.domain.recovery.planning.new_cluster import choose_new_members
 from etcd_dr.domain.talos import methods as talos
 from etcd_dr.domain.talos.methods import IN_CONTAINER
 from unit.domain.recovery.talos_nodes import (

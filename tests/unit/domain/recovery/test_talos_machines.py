@@ -18,8 +18,8 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
     UserDeclaration,
 )
-from etcd_dr.domain.recovery.assessor import assess
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from etcd_dr.domain.recovery.inspection.assessor import assess
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.talos.backups import TalosBackupRules
 from etcd_dr.domain.talos.machine_config import MachineConfig, StoredConfig

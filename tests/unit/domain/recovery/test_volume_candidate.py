@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.losses import NO_LOSS
+from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.hints import hint_commands
 from unit.domain.recovery.pod_cluster import ALL_PODS, REGRESSION, PodCluster

@@ -2,7 +2,7 @@
 
 from etcd_dr.domain.operator.requests import build_snapshot_result
 from etcd_dr.domain.recovery.candidate import PlanOptions
-from etcd_dr.domain.recovery.source_choice import choose_snapshot
+from etcd_dr.domain.recovery.planning.source_choice import choose_snapshot
 from etcd_dr.domain.snapshots.cautions import CautionKind
 from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL
 from etcd_dr.domain.snapshots.selection import AtTime

@@ -14,8 +14,8 @@ from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.ports.control_plane import FencingNode, KubeletNode
 from etcd_dr.ports.kubeadm import KubeadmNode
 from etcd_dr.ports.pods import Volumes
-from etcd_dr.workflows.recovery.handlers import step_handlers
-from etcd_dr.workflows.recovery.platform_steps import PlatformSteps, StepHandler
+from etcd_dr.workflows.recovery.steps.handlers import step_handlers
+from etcd_dr.workflows.recovery.steps.platform import PlatformSteps, StepHandler
 
 
 def subclasses_of(base: type[steps.PlanStep]) -> set[type[steps.PlanStep]]:

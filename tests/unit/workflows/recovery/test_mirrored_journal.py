@@ -10,7 +10,7 @@ import pytest
 from builders.environment import FakeEnvironment
 from builders.recovery import make_empty_plan
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import Busy, JournalDamaged, RecoveryNotVouched, StoreUnreachable
 from etcd_dr.workflows.journal.store import MirroredJournal, StoreJournal

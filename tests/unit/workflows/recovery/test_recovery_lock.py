@@ -11,7 +11,7 @@ import pytest
 
 from builders.environment import FakeEnvironment
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.errors import (
     ManifestVersionUnknown,
     ObjectExists,

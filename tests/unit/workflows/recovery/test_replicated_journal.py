@@ -9,7 +9,7 @@ import pytest
 
 from builders.environment import FakeEnvironment
 from builders.recovery import make_empty_plan
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
 from etcd_dr.errors import Busy, JournalDamaged, RecoveryNotVouched, StoreError, StoreUnreachable
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.journal.replicated import ReplicatedJournal

@@ -6,7 +6,7 @@ import pytest
 
 from builders.environment import FakeEnvironment
 from builders.recovery import make_empty_plan
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import JournalDamaged, ObjectLocked, RecoveryError, RecoveryLocked
 from etcd_dr.workflows.journal.lock import acquire_lock, lock_key, read_lock, release_lock

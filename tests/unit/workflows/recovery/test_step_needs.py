@@ -1,4 +1,4 @@
-"""Every program that a recovery step can run on a node is declared in `domain/recovery/needs.py`.
+"""Every program that a recovery step can run on a node is declared in `domain/recovery/checks/needs.py`.
 
 The test follows the names in a step's handler through the adapter's code to the shell scripts, and parses those. It
 therefore covers every branch of every script, and may find more scripts than the step really runs.
@@ -22,10 +22,10 @@ from etcd_dr.adapters.kubeadm.node import ShellKubeadmNode
 from etcd_dr.adapters.nodes.scripts import PREAMBLE
 from etcd_dr.domain.kubeadm.steps import RenewCertificates
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.check_rules import step_needs
+from etcd_dr.domain.recovery.checks.platform import step_needs
 from etcd_dr.ports.control_plane import Node as NodePort
 from etcd_dr.ports.kubeadm import KubeadmNode
-from etcd_dr.workflows.recovery.handlers import step_handlers
+from etcd_dr.workflows.recovery.steps.handlers import step_handlers
 
 _ADAPTERS = ("etcd_dr.adapters.nodes", "etcd_dr.adapters.kubeadm", "etcd_dr.adapters.systemd")
 _SHARED_MODULES = (

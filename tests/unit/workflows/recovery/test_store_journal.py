@@ -8,7 +8,7 @@ import pytest
 
 from builders.environment import FakeEnvironment
 from builders.recovery import make_empty_plan
-from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.steps import FenceWriters
 from etcd_dr.errors import JournalDamaged, RecoveryError, RecoveryNotVouched, StoreUnreachable, UsageError
 from etcd_dr.workflows.journal.store import JournalRecorder, MirroredJournal, StoreJournal, require_plan

@@ -16,7 +16,7 @@ from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.faults import FAULTS, describe_fault
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.disk import nospace_hint
-from etcd_dr.domain.health.findings.platforms import PlatformFindings
+from etcd_dr.domain.health.findings.platform import PlatformFindings
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.members.cluster_view import active_alarms, local_faults, status_of

@@ -16,7 +16,7 @@ from etcd_dr.domain.findings import FindingCode, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.platforms import PlatformFindings
+from etcd_dr.domain.health.findings.platform import PlatformFindings
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
 from etcd_dr.domain.members.observation import Certificate, CertificateRole, Observation

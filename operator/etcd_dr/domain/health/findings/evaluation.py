@@ -27,7 +27,7 @@ from etcd_dr.domain.health.findings import (
     store,
     upgrades,
 )
-from etcd_dr.domain.health.findings.platforms import PlatformFindings
+from etcd_dr.domain.health.findings.platform import PlatformFindings
 from etcd_dr.domain.health.findings.registry import RuleRegistry, rules_in
 from etcd_dr.domain.health.findings.rule import Rule
 from etcd_dr.domain.health.log_causes import CAUSES

@@ -17,7 +17,7 @@ from etcd_dr.domain.cluster import Alarm, Member
 from etcd_dr.domain.findings import EvidenceValue, FindingCode, Severity
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.platforms import PlatformFindings
+from etcd_dr.domain.health.findings.platform import PlatformFindings
 from etcd_dr.domain.health.findings.rule import RuleMatch
 from etcd_dr.domain.health.log_causes import (
     CAUSES,

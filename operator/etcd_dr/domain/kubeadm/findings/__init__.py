@@ -8,7 +8,7 @@ from __future__ import annotations
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import disk, services, startup
 from etcd_dr.domain.health.findings.machines import host_versions_differ
-from etcd_dr.domain.health.findings.platforms import EtcdSupervision, PlatformFindings
+from etcd_dr.domain.health.findings.platform import EtcdSupervision, PlatformFindings
 from etcd_dr.domain.health.findings.registry import RuleRegistry
 from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG
 from etcd_dr.domain.kubeadm.findings import api_server, kubelet, machines, manifests

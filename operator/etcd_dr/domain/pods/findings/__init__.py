@@ -8,7 +8,7 @@ from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import ControlPlaneObservation, HostsObservation
 from etcd_dr.domain.health.findings import membership, startup
-from etcd_dr.domain.health.findings.platforms import PlatformFindings
+from etcd_dr.domain.health.findings.platform import PlatformFindings
 from etcd_dr.domain.health.findings.registry import RuleRegistry
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.report import NodeReport

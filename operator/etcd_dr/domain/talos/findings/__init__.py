@@ -8,7 +8,7 @@ from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import ControlPlaneObservation
 from etcd_dr.domain.health.findings import copies, store
-from etcd_dr.domain.health.findings.platforms import PlatformFindings
+from etcd_dr.domain.health.findings.platform import PlatformFindings
 from etcd_dr.domain.health.findings.registry import RuleRegistry
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import Certificate

@@ -1,0 +1,1 @@
+"""Calculates and describes the writes that each recovery method would lose."""

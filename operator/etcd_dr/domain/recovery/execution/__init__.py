@@ -1,0 +1,1 @@
+"""The journal of a running recovery, and the progress that is derived from it."""

@@ -1,0 +1,205 @@
+"""The tasks that the user must perform after a recovery.
+
+A task is listed only if this cluster is known to need it. `general_advice.py` has the rest.
+
+Kubelets and operators need no restart, because the revision bump makes them reload their objects (see
+tests/real/test_clients_after_a_restore.py). `api_server_coverage.py` lists the API servers that need one.
+
+The first sentence of each task must name everything that the user has to do, because the result of a recovery may show
+only that sentence.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
+from typing import ClassVar
+
+from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.nodes.advice import new_node_command
+from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
+from etcd_dr.domain.recovery.plan import API_SERVER
+from etcd_dr.domain.recovery.planning.new_cluster import NewClusterSpec, NewMembers, writers_by_node
+from etcd_dr.domain.recovery.planning.step_list import StepList
+from etcd_dr.domain.recovery.steps import AcceptClusterId, PlanStep
+from etcd_dr.hints import ShellCommand, fill_hint, hint
+
+RESTART_CLIENTS_TASK = (
+    "Restart every etcd client. The revision was not bumped (--no-bump), so clients may see the same revision numbers "
+    "again."
+)
+_EXCLUDED_NODE_HINT = hint(
+    "Keep etcd stopped on {names}, and run `etcd-dr restore` again when the node is reachable.",
+    "{exclusion} Its data belongs to the old cluster.",
+    "This command moves that data aside and adds the node to the new cluster:",
+    ShellCommand("etcd-dr restore"),
+)
+_LOST_NODE_HINT = "Never start etcd with its old data on a lost machine (formerly {names})."
+_UNCONFIGURED_MEMBER_HINT = hint(
+    "Keep etcd stopped on {names}, unless it serves another cluster.",
+    "{exclusion} Its data belongs to the old cluster.",
+    "If an excluded member still serves another cluster, such as the cluster that the snapshot came from, do not "
+    "change that member.",
+    "To add the member to the new cluster, first add its node to the configuration. Then run this command, which "
+    "moves the member's old data aside:",
+    ShellCommand("etcd-dr restore"),
+)
+"""Advice about a member that was excluded from the new cluster and whose machine was never inspected.
+
+Following this advice must not endanger the member's data.
+"""
+
+
+class FollowUpRules:
+    """The part of the planning interface that provides a platform's tasks.
+
+    `lost` has the names of excluded members that were declared lost. `replaced` has those that get a new machine.
+    """
+
+    machine_setup_hint: ClassVar[str] = "Install and configure etcd on the new machine, but do not start it."
+
+    def cleanup_tasks(self, steps: Sequence[PlanStep], recovery_id: str) -> Iterable[str]:
+        """Return the tasks that remove the settings that the steps leave on the nodes."""
+        return ()
+
+    def client_tasks(self, assessment: Assessment, new_cluster: NewClusterSpec) -> Iterable[str]:
+        """Return the tasks for the etcd clients that the recovery does not restart."""
+        membership = new_cluster.membership
+        controls_clients = membership.founder or writers_by_node(assessment, membership)
+        if not new_cluster.bump_revision:
+            yield RESTART_CLIENTS_TASK
+            if self.stores_kubernetes(assessment):
+                yield restart_kubelets_task(ShellCommand("timeout 60 systemctl restart kubelet"))
+        elif not controls_clients and not assessment.kubernetes.has_data:
+            yield (
+                "Restart all clients that watch this etcd cluster. The recovery stopped no client, and existing "
+                "watches fail with 'required revision has been compacted'."
+            )
+
+    def stores_kubernetes(self, assessment: Assessment) -> bool:
+        if assessment.server is not None or assessment.kubernetes.has_data or assessment.kubernetes.separate_nodes:
+            return True
+        nodes = (member.node_state.value for member in assessment.members)
+        return any(node is not None and API_SERVER in node.writers for node in nodes)
+
+    def exclusion_hint(self, *, has_node: bool, is_lost: bool) -> str:
+        """Return the advice about an excluded member, as a template with `{names}` and `{exclusion}`."""
+        if not has_node:
+            return _UNCONFIGURED_MEMBER_HINT
+        return _LOST_NODE_HINT if is_lost else _EXCLUDED_NODE_HINT
+
+    def lost_node_tasks(
+        self, assessment: Assessment, membership: NewMembers, lost: Set[str], replaced: Set[str]
+    ) -> Iterable[str]:
+        """Return the tasks for the Kubernetes Nodes of the lost machines."""
+        return ()
+
+    def replacement_task(self, assessment: Assessment, lost: Sequence[str]) -> str:
+        return hint(
+            f"To restore fault tolerance, replace each lost machine ({', '.join(lost)}).",
+            self.machine_setup_hint,
+            "Then add the machine to the cluster:",
+            new_node_command(),
+        )
+
+    def old_data_tasks(self, assessment: Assessment, membership: NewMembers, replaced: Set[str]) -> Iterable[str]:
+        """Return the tasks that concern the data of the old cluster after a rebuild or a restore."""
+        return ()
+
+    def new_machine_tasks(self, assessment: Assessment, new_machines: Collection[str]) -> Iterable[str]:
+        if moved := [m.node for m in assessment.new_machines if m.id is None and m.node in new_machines]:
+            yield f"Add the new members ({', '.join(moved)}) to the endpoints of your etcd clients, including etcd-dr."
+
+
+def follow_up_tasks(
+    rules: FollowUpRules,
+    plan: StepList,
+    new_cluster: NewClusterSpec | None,
+    *,
+    is_store_available: bool,
+    new_machines: Mapping[str, str],
+) -> tuple[str, ...]:
+    """Return the tasks that the user must perform after the recovery.
+
+    `new_cluster` is None if the recovery keeps the existing cluster. `new_machines` is `Plan.new_machines`.
+    """
+    assessment = plan.assessment
+    cluster = assessment.cluster
+    replaced = set(new_machines.values())
+    tasks: list[str] = []
+    if new_cluster is not None:
+        tasks += rules.client_tasks(assessment, new_cluster)
+        tasks += _excluded_member_tasks(rules, assessment, new_cluster.membership, replaced)
+        tasks += rules.old_data_tasks(assessment, new_cluster.membership, replaced)
+    if new_machines:
+        tasks += rules.new_machine_tasks(assessment, new_machines)
+    if not is_store_available and any(isinstance(step, AcceptClusterId) for step in plan):
+        tasks.append(
+            hint(
+                "If new snapshots are rejected because the cluster ID has changed, accept the new ID:",
+                ShellCommand(f"etcd-dr snapshot save --cluster {cluster} --accept-new-cluster-id"),
+                "The store was unavailable when this plan was created, so the new cluster ID may not be registered.",
+            )
+        )
+    if any(m.cause is Cause.NO_SPACE for m in assessment.members):
+        tasks.append(
+            hint(
+                "Find out what filled the database. If the quota is too small, increase --quota-backend-bytes. To "
+                "see the database size, run:",
+                ShellCommand("etcd-dr members"),
+            )
+        )
+    return tuple(tasks)
+
+
+def _excluded_member_tasks(
+    rules: FollowUpRules, assessment: Assessment, membership: NewMembers, replaced: Set[str]
+) -> Iterator[str]:
+    """Yield advice about the members that are not part of the new cluster, and about replacing lost machines."""
+    lost = {m.name for m in assessment.members if m.verdict is MemberVerdict.SAID_LOST}
+    # A member without a name never started, so there is no process to keep stopped. Its address may be a typo.
+    nameless = {m.name for m in assessment.members if m.id is not None and m.name == format_etcd_id(m.id)}
+    without_node = {m.name for m in assessment.members if not m.node}
+    excluded = {name: reason for name, reason in membership.excluded.items() if name not in nameless}
+
+    groups: dict[tuple[str, str], list[str]] = {}
+    for name, reason in excluded.items():
+        advice = rules.exclusion_hint(has_node=name not in without_node, is_lost=name in lost)
+        groups.setdefault((reason, advice), []).append(name)
+    for (reason, advice), names in groups.items():
+        exclusion = f"Excluded from the new cluster: {', '.join(names)} ({reason})."
+        yield fill_hint(advice, {"names": ", ".join(names), "exclusion": exclusion})
+
+    omitted_lost = lost & excluded.keys()
+    if not omitted_lost:
+        return
+    yield from rules.lost_node_tasks(assessment, membership, omitted_lost, replaced)
+    # After a restore to new machines, the lost machines already have replacements.
+    old_size = sum(member.id is not None for member in assessment.voters)
+    if omitted_lost - without_node - replaced or len(membership.all_nodes) < old_size:
+        yield rules.replacement_task(assessment, sorted(omitted_lost - replaced or omitted_lost))
+
+
+def delete_lost_nodes_task(members: Sequence[str], *, example_kubeconfig: str = "") -> str:
+    """The command has no names, because Node names and member names can differ."""
+    example = f", such as {example_kubeconfig}" if example_kubeconfig else ""
+    return hint(
+        f"Delete the Node object of each lost machine ({', '.join(members)}), so that Kubernetes reschedules its "
+        "pods. Find the Node names by their addresses, then delete the Nodes:",
+        ShellCommand("kubectl --kubeconfig FILE get nodes -o wide"),
+        ShellCommand("kubectl --kubeconfig FILE delete node NAME"),
+        f"Replace FILE with an admin kubeconfig of the recovered cluster{example}.",
+    )
+
+
+def add_members_task(lost: Sequence[str], *instructions: str) -> str:
+    task = f"To restore fault tolerance, add a replacement for each lost member ({', '.join(lost)}), one at a time."
+    return hint(task, *instructions)
+
+
+def restart_kubelets_task(command: str | ShellCommand) -> str:
+    return hint(
+        "Restart your applications' operators, and the kubelet on every node, one node at a time:",
+        command,
+        "Until then, a kubelet can run pods that do not appear in the API (kubernetes/kubernetes#131115).",
+    )

@@ -1,0 +1,1 @@
+"""The report of a recovery that has ended, with the tasks that remain for the user."""

@@ -1,0 +1,1 @@
+"""Checks a plan before the user confirms it. Start with `checked_plan`."""

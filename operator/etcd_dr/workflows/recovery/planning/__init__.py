@@ -1,0 +1,1 @@
+"""Lists the possible methods (`overview`), and creates the plan for one of them (`drafting`)."""

@@ -1,0 +1,51 @@
+"""Adds the consequences of a restore to its plan, before the user confirms it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from etcd_dr.domain.recovery.assessment import Assessment
+from etcd_dr.domain.recovery.candidate import PlanOptions
+from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.planning.workload_plan import partial_restore_hint, protection_fields, with_comparison
+from etcd_dr.domain.recovery.steps import FetchSnapshot, ProtectWorkloads
+from etcd_dr.errors import Cancelled, EtcdDrError
+from etcd_dr.workflows.journal.store import JournalRecorder
+from etcd_dr.workflows.recovery.steps.compare_workloads import Comparison, compare_workloads
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution, RecoveryPorts
+from etcd_dr.workflows.recovery.steps.source_data import fetch_from_store
+
+
+def needs_preview(plan: Plan, options: PlanOptions) -> bool:
+    """Data other than that of Kubernetes is compared only if the user has selected a restore point."""
+    is_restore = any(isinstance(step, FetchSnapshot) for step in plan.steps)
+    return is_restore and (plan.protection_step is not None or options.selector is not None)
+
+
+def preview_workloads(
+    plan: Plan, assessment: Assessment, options: PlanOptions, ports: RecoveryPorts, *, is_fetched: bool = False
+) -> Plan:
+    """Return the plan with its consequences. Unless the restore point `is_fetched`, it is downloaded temporarily."""
+    step = plan.protection_step or ProtectWorkloads(id="", phase=0, **protection_fields(assessment, (), is_exact=True))
+    try:
+        comparison = _compare(step, plan, replace(ports, no_store_writes=True), is_fetched=is_fetched)
+    except Cancelled:
+        raise
+    except EtcdDrError as error:  # The plan may be run on another machine, which has the key and the space.
+        comparison = Comparison.failed(plan, error)
+    is_rollback = assessment.has_quorum and options.selector is not None and not options.match_snapshot_version
+    advice = partial_restore_hint(plan, comparison.discarded) if is_rollback else ""
+    return with_comparison(plan, comparison.impact, comparison.discarded, advice=advice)
+
+
+def _compare(step: ProtectWorkloads, plan: Plan, ports: RecoveryPorts, *, is_fetched: bool) -> Comparison:
+    try:
+        with ports.workspaces.acquire(plan.recovery_id) as workspace:
+            recorder = JournalRecorder(plan, None, ports.context, by=plan.made_by)
+            execution = RecoveryExecution(plan, ports, workspace, recorder)
+            if not is_fetched:
+                fetch_from_store(next(fetch for fetch in plan.steps if isinstance(fetch, FetchSnapshot)), execution)
+            return compare_workloads(step, execution)
+    finally:
+        if not is_fetched:
+            ports.workspaces.discard(plan.recovery_id)

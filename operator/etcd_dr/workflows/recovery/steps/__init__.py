@@ -1,0 +1,1 @@
+"""The functions that execute and undo the shared steps. `handlers` maps each step type to its functions."""
