@@ -206,6 +206,7 @@ nav:
       - development/README.md
       - architecture.md
       - development/add-a-feature.md
+      - development/add-a-platform.md
       - development/internals.md
       - decisions.md
       - development/releasing.md

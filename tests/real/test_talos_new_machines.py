@@ -1,7 +1,7 @@
 """End-to-end tests of replacing lost Talos machines, against the Talos API simulator with real etcd and etcdutl.
 
-Unless a test says otherwise, the user has only the store and the key. unit/domain/nodes/test_talos_maintenance.py and
-unit/domain/recovery/test_talos_machines.py cover the individual rules.
+Unless a test says otherwise, the user has only the store and the key. unit/domain/talos/test_maintenance.py and
+unit/domain/talos/test_new_machines.py cover the individual rules.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from etcd_dr.workflows.recovery.steps import handlers
+from etcd_dr.workflows.recovery.steps.platform import StepHandler
 from real.peers.talos.generation import document, installer_image, static_address, unattended_install
 from real.peers.talos.kubernetes_data import write_kubernetes_data
 from real.peers.talos.maintenance import BlankMachine
@@ -365,7 +366,7 @@ def test_resumes_after_being_killed_in_every_step(start_site: StartSite, monkeyp
     plan = site.save_plan(new_node(blank, "talos-1"))
     killed: list[str] = []
 
-    def kill_once_after(handler: handlers.StepHandler) -> handlers.StepHandler:
+    def kill_once_after(handler: StepHandler) -> StepHandler:
         def execute(step: Any, execution: Any) -> Any:
             facts = handler.execute(step, execution)
             if step.id not in killed:

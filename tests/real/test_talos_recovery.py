@@ -1,6 +1,6 @@
 """End-to-end tests of `etcd-dr recover` against the Talos API simulator, with real etcd and etcdutl.
 
-unit/domain/recovery/test_talos.py covers planning. scenarios/test_recovery_talos.py covers failures in individual
+unit/domain/talos/test_methods.py covers planning. scenarios/test_recovery_talos.py covers failures in individual
 steps.
 """
 

@@ -18,7 +18,7 @@ from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, RecoveryMethod
 from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult
 from etcd_dr.workflows.recovery.planning.proposal import PlanAuthor
 from fakes.clock import START_TIME
-from unit.domain.recovery.talos_nodes import CATALOG, HAS_DATA, assess_nodes, failed_node, node, serving_cluster
+from unit.domain.talos.talos_nodes import CATALOG, HAS_DATA, assess_nodes, failed_node, node, serving_cluster
 
 
 @pytest.mark.parametrize(

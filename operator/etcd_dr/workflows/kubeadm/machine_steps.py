@@ -1,7 +1,7 @@
 """Recovery steps that set up blank machines with kubeadm, and that replace the Nodes of lost machines.
 
 - kubeadm issues Kubernetes' certificates and writes its manifests. Its phases reuse what already exists, so a step is resumed
-  by running kubeadm again. Its preflight checks are skipped, because `machine_check.py` has already run them.
+  by running kubeadm again. Its preflight checks are skipped, because `blank_machine_check.py` has already run them.
 - A joining machine gets the keys directly from the first node. They are never stored in the cluster or on this machine.
 """
 

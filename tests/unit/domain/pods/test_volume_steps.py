@@ -16,7 +16,7 @@ from etcd_dr.domain.pods.volumes import (
 )
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import PlanOptions
-from unit.domain.recovery.pod_cluster import ALL_PODS, RELEASE_TIME, PodCluster, member_data
+from unit.domain.pods.pod_cluster import ALL_PODS, RELEASE_TIME, PodCluster, member_data
 
 MINUTE = timedelta(minutes=1)
 

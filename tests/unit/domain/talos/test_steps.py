@@ -26,7 +26,7 @@ from etcd_dr.domain.talos.steps import (
     TalosVerifyCluster,
     TalosWipe,
 )
-from unit.domain.recovery.talos_nodes import (
+from unit.domain.talos.talos_nodes import (
     HAS_DATA,
     assess_nodes,
     candidate_for,

@@ -31,7 +31,7 @@ from etcd_dr.domain.talos.steps import (
     TalosWipe,
 )
 from fakes.clock import START_TIME
-from unit.domain.recovery.talos_nodes import (
+from unit.domain.talos.talos_nodes import (
     CATALOG,
     HAS_DATA,
     UNREACHABLE_NODE,

@@ -17,7 +17,7 @@ from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.planning.new_cluster import choose_new_members
 from etcd_dr.domain.talos import methods as talos
 from etcd_dr.domain.talos.methods import IN_CONTAINER
-from unit.domain.recovery.talos_nodes import (
+from unit.domain.talos.talos_nodes import (
     HAS_DATA,
     UNREACHABLE_NODE,
     assess_nodes,

@@ -8,7 +8,7 @@ from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, RecoveryMe
 from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.hints import hint_commands
-from unit.domain.recovery.pod_cluster import ALL_PODS, REGRESSION, PodCluster
+from unit.domain.pods.pod_cluster import ALL_PODS, REGRESSION, PodCluster
 
 
 @pytest.fixture

@@ -30,7 +30,7 @@ from etcd_dr.domain.talos.steps import TalosApplyConfig
 from etcd_dr.workflows.snapshots.commit import topology_of
 from fakes.catalog import catalog_of
 from fakes.clock import START_TIME
-from unit.domain.recovery.talos_nodes import (
+from unit.domain.talos.talos_nodes import (
     CATALOG,
     UNREACHABLE_NODE,
     candidate_for,

@@ -19,7 +19,7 @@ from etcd_dr.domain.recovery.assessment import (
 )
 from fakes.catalog import State
 from fakes.clock import START_TIME
-from unit.domain.recovery.pod_cluster import ALL_PODS, REGRESSION, RELEASE_TIME, PodCluster, member_data
+from unit.domain.pods.pod_cluster import ALL_PODS, REGRESSION, RELEASE_TIME, PodCluster, member_data
 
 MINUTE = timedelta(minutes=1)
 

@@ -8,12 +8,13 @@ import pytest
 
 from builders.health_check import HealthCheckBuilder
 from etcd_dr.domain.nodes.advice import load_advice
+from etcd_dr.domain.platforms import PLATFORM_PACKAGES
 from etcd_dr.hints import hint_commands
 
 TOOLS_MISSING_ON_TALOS = ("etcdctl", "journalctl", "crictl", "kubeadm", "systemctl")
 
 
-@pytest.mark.parametrize("platform", ["talos", "static-pod", "systemd", "pods", "k3s", "rke2", "local", ""])
+@pytest.mark.parametrize("platform", [*PLATFORM_PACKAGES, ""])
 @pytest.mark.parametrize("down", [("m3",), ("m2", "m3"), ("m1", "m2", "m3")], ids=len)
 def test_outage_hints_never_mix_journalctl_and_crictl(platform: str, down: tuple[str, ...]) -> None:
     health = HealthCheckBuilder()
@@ -57,7 +58,7 @@ def test_hints_for_unreachable_members_use_only_tools_of_the_platform(platform: 
         assert "kubeadm" not in hints
 
 
-@pytest.mark.parametrize("name", ["talos", "static-pod", "systemd", "local", "pods", "k3s", "rke2", ""])
+@pytest.mark.parametrize("name", [*PLATFORM_PACKAGES, ""])
 def test_independent_commands_are_on_separate_lines(name: str) -> None:
     platform = load_advice(name)
     commands = [
@@ -102,7 +103,7 @@ def test_talos_hints_omit_manual_promotion_and_downgrade_with_talosctl() -> None
     assert not any(tool in talos.change_version_hint("3.5") for tool in TOOLS_MISSING_ON_TALOS)
 
 
-@pytest.mark.parametrize("name", ["talos", "static-pod", "systemd", "local", "pods", "k3s", "rke2", ""])
+@pytest.mark.parametrize("name", [*PLATFORM_PACKAGES, ""])
 def test_advice_is_a_complete_hint_with_valid_commands(name: str) -> None:
     platform = load_advice(name)
     hints = [
