@@ -1,6 +1,6 @@
 """Resolves the connection settings and the network routes of etcd members.
 
-A platform that can discover them implements `MemberRouter` in `adapters/<platform>/members.py`.
+A platform that can discover them implements `MemberRouter` in `adapters/<platform>/member_routes.py`.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class MemberRoutes:
 class MemberRouter(PlatformInterface):
     """Finds the routes to the members on one platform."""
 
-    implemented_in = "adapters.{platform}.members"
+    implemented_in = "adapters.{platform}.member_routes"
 
     def find_routes(self, section: EtcdSection) -> MemberRoutes:
         """Return the routes. Every connection calls this method, so discovered routes must be cached."""

@@ -41,9 +41,9 @@ _RECOVERY_ANSWERS = {
     ReadinessVerdict.UNKNOWN: "readiness is unknown",
 }
 _REPROVISION_ANSWERS = {
-    ReprovisionAnswer.YES: ("the backup can rebuild the cluster", ""),
-    ReprovisionAnswer.UNKNOWN: ("unknown whether the backup can rebuild the cluster", "doubtful"),
-    ReprovisionAnswer.NO: ("those files are insufficient", "bad"),
+    ReprovisionAnswer.YES: ("the backup is sufficient for new machines", ""),
+    ReprovisionAnswer.UNKNOWN: ("unknown whether the backup is sufficient for new machines", "doubtful"),
+    ReprovisionAnswer.NO: ("the backup is insufficient for new machines", "bad"),
 }
 _UNKNOWN = "unknown"
 _MAX_WARNINGS_THAT_CAN_WAIT = 2

@@ -163,9 +163,9 @@ class ControlPlaneFilesSection(Section):
     node_files: tuple[str, ...] = ()
     """Absolute paths of files to collect from each node in `control_plane`, such as the EncryptionConfiguration."""
     kubeadm: bool = False
-    """Collect the files needed to reprovision a kubeadm control plane: the PKI, the static pod manifests and the files that they
-    refer to. They come from each node in `control_plane`, or from this machine if that section is not set. By default,
-    `snapshot save` collects them if it detects the nodes itself and encryption is enabled."""
+    """Collect the files needed to reprovision a kubeadm control plane: the PKI, the static pod manifests and the files
+    that they refer to. They come from each node in `control_plane`, or from this machine if that section is not set. By
+    default, `snapshot save` collects them if it detects the nodes itself and encryption is enabled."""
     required: bool = False
     """Fail the snapshot if a file cannot be read. If false, the file is recorded as missing."""
     max_total_bytes: int = Field(default=16 << 20, ge=1, le=256 << 20)

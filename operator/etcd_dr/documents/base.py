@@ -31,10 +31,10 @@ def only_with_copies() -> Any:
 
 
 class JsonDocument(BaseModel):
-    """A JSON object whose keys are the model's fields, in declaration order."""
+    """A JSON object whose keys are the model's fields or their aliases, in declaration order."""
 
     # A command uses only a few models, so each schema is built on first use.
-    model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
+    model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True, serialize_by_alias=True)
 
     def to_dict(self) -> dict[str, Any]:
-        return self.model_dump(mode="json", by_alias=True)
+        return self.model_dump(mode="json")

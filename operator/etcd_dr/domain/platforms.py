@@ -27,7 +27,7 @@ NODE_FILES_PLATFORM = "static-pod"
 
 
 def platform_of_source(source: str) -> str:
-    """Return the platform whose control-plane files a snapshot needs, given the API through which it was taken."""
+    """Return the platform whose control-plane files a snapshot needs, given its source API or platform."""
     return "talos" if source == "talos" else NODE_FILES_PLATFORM
 
 

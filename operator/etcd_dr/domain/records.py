@@ -24,7 +24,7 @@ _FOREIGN_RECORD_HINT = (
 
 
 class StoredRecord(BaseModel):
-    """An immutable JSON record in a store. Its keys are part of the stored format, so a renamed field needs an alias."""
+    """An immutable JSON record in a store. Its keys must not change, so a renamed field needs an alias."""
 
     # A command uses few record types, so each schema is built on first use. pydantic does that under a lock.
     model_config = ConfigDict(

@@ -157,8 +157,8 @@ class ShellKubeadmNode(ShellNode[ServiceT]):
     def read_files(self, paths: Collection[str], *, deadline: float) -> Mapping[str, MachineFile]:
         """Read all files in one round trip, and raise NodeFault if they exceed the size limit.
 
-        `adapters/control_plane_files.py` reads one file at a time instead, because a backup must keep the files that fit its
-        limits and record why each other file is missing.
+        `adapters/control_plane_files.py` reads one file at a time instead, because a backup must keep the files that
+        fit its limits and record why each other file is missing.
         """
         archive = self._shell.run(_READ_FILES, str(_MAX_READ_BYTES), *paths, deadline=deadline).output
         if len(archive) >= _MAX_READ_BYTES:

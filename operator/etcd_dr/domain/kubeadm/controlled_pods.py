@@ -17,8 +17,8 @@ from etcd_dr.domain.recovery.plan import Plan
 
 def controlled_pods(plan: Plan, assessment: Assessment) -> dict[str, dict[str, PodManifest]]:
     """Return the static pods of the control plane that a plan stops and starts, by node and path."""
-    reports = {member.node: member.node_state.value for member in assessment.members}
-    reports |= {node.node: node.node_state.value for node in assessment.kubernetes.separate_nodes}
+    reports = {member.node: member.report for member in assessment.members}
+    reports |= {node.node: node.report for node in assessment.kubernetes.separate_nodes}
     pods: dict[str, dict[str, PodManifest]] = {}
     for step in plan.steps:
         report = reports.get(step.node)

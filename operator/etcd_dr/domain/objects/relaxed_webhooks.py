@@ -73,8 +73,8 @@ def describe_relaxed_webhooks(relaxed: Iterable[RelaxedConfiguration]) -> Iterat
 class WebhookExemption(BaseModel):
     """The requests that one webhook must skip during a recovery.
 
-    Each scope is a resource and a namespace, which is empty for a cluster-scoped resource. `is_required` is false if the
-    recovery may also succeed without the exemption. `blocks_workers` is true if no worker can join without it.
+    Each scope is a resource and a namespace, which is empty for a cluster-scoped resource. `is_required` is false if
+    the recovery may also succeed without the exemption. `blocks_workers` is true if no worker can join without it.
     """
 
     model_config = ConfigDict(frozen=True)

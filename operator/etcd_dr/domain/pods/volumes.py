@@ -676,7 +676,7 @@ def _node_names(members: Iterable[MemberAssessment]) -> list[str]:
 
 
 def _has_no_data(member: MemberAssessment) -> bool:
-    state = member.node_state.value
+    state = member.report
     if member.verdict in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED):
         return True
     if state is not None and state.data is None and (report := statefulset_report(state)) is not None:

@@ -610,7 +610,7 @@ class AssessmentInput:
         entries: list[MisrecordedMember] = []
         settled_ids = {member.id for member in settled}
         for inspection in self.inspections:
-            state = inspection.node_state.value
+            state = inspection.report
             stored = state.stored_members if state is not None else None
             if state is not None and inspection.data is not None and stored is not None:
                 is_same_cluster = cluster_id is not None and inspection.data.cluster_id == cluster_id

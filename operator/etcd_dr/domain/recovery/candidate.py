@@ -334,7 +334,7 @@ def format_size_estimate(size_bytes: int) -> str:
 
 
 def find_disk_space_shortages(assessment: Assessment, required_bytes: Mapping[str, int]) -> list[str]:
-    disks = {m.node: m.node_state.value.disk for m in assessment.members if m.node_state.value is not None}
+    disks = {m.node: m.report.disk for m in assessment.members if m.report is not None}
     return [
         f"not enough disk space on {node} ({format_size_estimate(disk.free_bytes)} free, "
         f"{format_size_estimate(required_bytes[node])} required)"

@@ -2,8 +2,8 @@
 
 - The digest covers the plan's canonical JSON, so the plan that runs is exactly the plan that the user confirmed.
 - `PlanFacts` records the cluster state that the plan assumes. The plan is stale if that state changes.
-- The IDs of a new cluster are computed in advance (`domain/recovery/planning/new_cluster.py`). Each plan uses a new cluster
-  token.
+- The IDs of a new cluster are computed in advance (`domain/recovery/planning/new_cluster.py`). Each plan uses a new
+  cluster token.
 """
 
 from __future__ import annotations
@@ -326,8 +326,8 @@ class NewMember:
 
 def api_server_nodes(assessment: Assessment, nodes: Iterable[str]) -> tuple[str, ...]:
     """Return the given nodes on which a kubelet runs the cluster's API server."""
-    states = {member.node: member.node_state.value for member in assessment.members}
-    states |= {node.node: node.node_state.value for node in assessment.kubernetes.separate_nodes}
+    states = {member.node: member.report for member in assessment.members}
+    states |= {node.node: node.report for node in assessment.kubernetes.separate_nodes}
     return tuple(node for node in nodes if (state := states.get(node)) and _has_api_server_pod(assessment, state))
 
 

@@ -152,8 +152,8 @@ class Preflight(PreflightStep):
 class FetchSnapshot(PlanStep):
     """Download and decrypt the snapshot, then verify its digests, trailer, structure and HashKV.
 
-    If `restore_point` is set, the step also replays the change log up to that restore point. In that case, the hash of the
-    resulting database is not known in advance.
+    If `restore_point` is set, the step also replays the change log up to that restore point. In that case, the hash of
+    the resulting database is not known in advance.
     """
 
     activity = StepActivity(Purpose.ANY, "prepare the new data")

@@ -5,8 +5,8 @@ the machine that ran the command. Only regular files and their permission bits a
 files, but never includes their content.
 
 Even encrypted archives are untrusted, because anyone who knows the public key can create one. The entire archive is
-rejected if it exceeds the limits in `ControlPlaneFileLimits` or contains an invalid name, a duplicate name or anything other
-than a regular file.
+rejected if it exceeds the limits in `ControlPlaneFileLimits` or contains an invalid name, a duplicate name or anything
+other than a regular file.
 """
 
 from __future__ import annotations

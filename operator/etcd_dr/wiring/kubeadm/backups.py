@@ -22,7 +22,8 @@ class KubeadmBackupWiring(BackupWiring):
         """Return the target with a default applied to `control_plane_files.kubeadm` if it is unset.
 
         If a command detected etcd on a kubeadm node, it has access to that node, and an encrypted snapshot includes the
-        node's files. Otherwise, a manual snapshot would become the newest one without being sufficient for reprovisioning.
+        node's files. Otherwise, a manual snapshot would become the newest one without being sufficient for
+        reprovisioning.
         """
         was_detected = target.local_setup is not None or bool(target.ssh_nodes)
         is_unset = "kubeadm" not in target.control_plane_files.model_fields_set

@@ -15,9 +15,7 @@ from etcd_dr.workflows.recovery.steps.execution import PlatformAccess
 
 class PodsExecutionWiring(ExecutionWiring):
     def access(self, target: Target, context: Context) -> PlatformAccess:
-        section = target.require_control_plane().pods
-        if section is None:
-            return super().access(target, context)
+        section = target.require_control_plane().require_pods()
         return VolumeAccess(partial(_open_volumes, section))
 
 

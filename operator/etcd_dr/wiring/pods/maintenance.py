@@ -19,8 +19,8 @@ class PodsMaintenanceWiring(MaintenanceWiring):
     def liveness_seconds(
         self, target: Target, context: Context, member: PlannedDefragmentation, nodes: Sequence[NodeReport]
     ) -> int | None:
-        section = target.require_control_plane().pods
-        return _pod_liveness_seconds(section, context, member) if section is not None else None
+        section = target.require_control_plane().require_pods()
+        return _pod_liveness_seconds(section, context, member)
 
 
 def _pod_liveness_seconds(section: PodsSection, context: Context, member: PlannedDefragmentation) -> int | None:

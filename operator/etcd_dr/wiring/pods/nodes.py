@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from etcd_dr.adapters.pods.control_plane import open_nodes
-from etcd_dr.adapters.pods.members import get_shared_members
+from etcd_dr.adapters.pods.member_routes import get_shared_members
 from etcd_dr.config.connections import ControlPlaneSection, EtcdInPods
 from etcd_dr.config.target import Target
 from etcd_dr.ports.context import Cancellation, Context

@@ -22,8 +22,8 @@ class PodRecoveryWiring(RecoveryWiring):
         return PodChecks(statefulset=statefulset_name(target), is_blocked=partial(_is_scheduling_blocked, target))
 
     def operator_permission_check(self, target: Target) -> Callable[[], None] | None:
-        section = target.require_control_plane().pods
-        return partial(_check_permissions, section) if section is not None else None
+        section = target.require_control_plane().require_pods()
+        return partial(_check_permissions, section)
 
 
 def statefulset_name(target: Target) -> str:
@@ -34,9 +34,7 @@ def statefulset_name(target: Target) -> str:
 def _is_scheduling_blocked(target: Target) -> bool:
     from etcd_dr.adapters.pods.statefulset import open_statefulset
 
-    section = target.require_control_plane().pods
-    if section is None:
-        return False
+    section = target.require_control_plane().require_pods()
     with closing(open_statefulset(section)) as api:
         statefulset = api.statefulset()
     return statefulset is not None and statefulset.is_scheduling_blocked

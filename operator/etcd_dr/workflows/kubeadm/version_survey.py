@@ -91,8 +91,8 @@ def _files_needed_by(
 def _with_kubelets(survey: VersionSurvey, comparison: KubeadmVersionComparison) -> KubeadmVersionComparison:
     restored = comparison.restored.components
     assessment = survey.result.assessment
-    reports = [member.node_state.value for member in assessment.members]
-    reports += [node.node_state.value for node in assessment.kubernetes.separate_nodes]
+    reports = [member.report for member in assessment.members]
+    reports += [node.report for node in assessment.kubernetes.separate_nodes]
     is_api_running = assessment.has_quorum and any(report and report.is_apiserver_running for report in reports)
     live = survey.read_live_components(min(restored.prefixes, default=b"/registry"))
     # A kubelet that has crashed since its upgrade has never reported its new version.

@@ -3,7 +3,7 @@
 The subpackages follow its phases: `inspection`, `planning` and `checks`, which are read-only, and then `execution`,
 which runs the functions in `steps`.
 
-All platforms share one executor and one journal format, and differ only in their steps. A journal entry is written
-locally and to the store before and after every step, so a recovery can be resumed or aborted at any point, from any
-machine. A cluster can have only one recovery in progress.
+All platforms share one executor and one journal format. A journal entry is written locally and to the store before and
+after every step, so a recovery can be resumed or aborted at any point, from any machine. A cluster can have only one
+recovery in progress.
 """

@@ -1,7 +1,7 @@
 """The first two stages of a restore: inspect the cluster, and choose the recovery method.
 
-The rules are in `domain/recovery/planning/method_choice.py` and `method_order.py`. This module applies them in order, asks the
-user where they leave a choice, and assesses the cluster again when an answer changes the inputs.
+The rules are in `domain/recovery/planning/method_choice.py` and `method_order.py`. This module applies them in order,
+asks the user where they leave a choice, and assesses the cluster again when an answer changes the inputs.
 """
 
 from __future__ import annotations

@@ -9,7 +9,8 @@
 7. Record the `restorable` verification.
 
 The snapshot is always tested without the change log first, because the retention policy and older etcd-dr releases rely
-on that result. If step 6 fails, the failure is recorded in `drill.restore_point`, and the snapshot is not marked as damaged.
+on that result. If step 6 fails, the failure is recorded in `drill.restore_point`, and the snapshot is not marked as
+damaged.
 
 The drill's files are always removed. If a problem is unrelated to the snapshot, such as a missing key or a full disk,
 an error is raised and no result is recorded.

@@ -1,7 +1,8 @@
 """Takes a snapshot, from choosing a member to committing the manifest.
 
 1. Remove scratch files left by killed processes.
-2. Collect the control-plane files, if any are configured (control_plane_files.py), and read the earlier backups (ancestry.py).
+2. Collect the control-plane files, if any are configured (control_plane_files.py), and read the earlier backups
+   (ancestry.py).
 3. Query the members and choose the source member (domain/snapshots/member_choice.py).
 4. Use the cluster ID to check that the store prefix belongs to this cluster (claim.py). Before step 6, ownership is
    also checked against the content of the database.

@@ -76,8 +76,8 @@ class SkippedVerification:
 class VerifyOutcome:
     """The result of verifying a snapshot. `snapshot` is updated with the results.
 
-    `control_plane_files` is None if the snapshot has no control-plane files. `key_files` comes from the manifest if the snapshot
-    could not be opened.
+    `control_plane_files` is None if the snapshot has no control-plane files. `key_files` comes from the manifest if the
+    snapshot could not be opened.
     """
 
     snapshot: Snapshot

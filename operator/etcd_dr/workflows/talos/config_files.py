@@ -124,7 +124,7 @@ def with_stored_configs(
         problem = hint(f"cannot read the machine configurations: {error.message}", error.next_step)
 
     def complete(inspection: NodeInspection) -> NodeInspection:
-        report = inspection.node_state.value
+        report = inspection.report
         if report is None or (machine := maintenance_machine(report)) is None:
             return inspection
         machine = replace(machine, stored_configs=tuple(configs), store_problem=problem)

@@ -149,7 +149,7 @@ def _read_databases(
                 copies[member.node] = _CopiedData(peek(read_at))
                 readers[member.node] = partial(_read_records, read_at)
             except PeekFailed as error:
-                if member.node_state.value is not None and member.node_state.value.is_running is False:
+                if member.report is not None and member.report.is_running is False:
                     copies[member.node] = _CopiedData(damage=f"cannot read the database: {error}")
             except (EtcdError, FileUnreadable, LocalStorageFull, SnapshotDamaged) as error:
                 dependencies.context.events.emit("database.copied", node=member.node, bytes=0, reason=error.message)
@@ -215,7 +215,7 @@ def _with_revision(endpoint: EndpointObservation, database: DatabasePeek | None)
 
 
 def _with_copy(inspection: NodeInspection, copy: _CopiedData | None) -> NodeInspection:
-    report = inspection.node_state.value
+    report = inspection.report
     if copy is None or report is None or report.data is None:
         return inspection
     data = replace(report.data, peek=copy.peek, damage=report.data.damage or copy.damage)

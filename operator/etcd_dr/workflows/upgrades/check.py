@@ -141,9 +141,9 @@ def take_rollback_snapshot(
     Raises UsageError if the report contains critical findings, because the snapshot would contain the same problems as
     the cluster.
 
-    The snapshot's labels record the container images that the members currently run. Raises SnapshotVerificationFailed if the snapshot
-    cannot be verified. In that case, the snapshot stays in the store but cannot be used for a rollback. Errors from
-    `take_snapshot` propagate.
+    The snapshot's labels record the container images that the members currently run. Raises SnapshotVerificationFailed
+    if the snapshot cannot be verified. In that case, the snapshot stays in the store but cannot be used for a rollback.
+    Errors from `take_snapshot` propagate.
     """
     survey = report.survey
     critical_codes = [finding.code for finding in report.findings if finding.severity is Severity.CRITICAL]

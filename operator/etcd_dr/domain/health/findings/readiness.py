@@ -646,7 +646,7 @@ def stored_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]
 
 
 def _lacks_node_files(facts: ReadinessFacts, source: Snapshot) -> bool:
-    """Return whether `control_plane_files` would help. On Talos, the reprovisioning check covers the machine configurations."""
+    """Return whether `control_plane_files` would help. Another check covers Talos' machine configurations."""
     is_standalone = source.expects is not None and source.expects.is_kubernetes is False
     is_workload = load_advice(facts.settings.platform).runs_inside_kubernetes
     return not is_standalone and not is_workload and source.summary.source_kind != "talos"

@@ -170,7 +170,7 @@ def _can_share_history(assessment: Assessment, *positions: _HistoryPosition) -> 
 
 
 def _was_created_after(member: MemberAssessment, snapshot: Snapshot) -> bool:
-    node = member.node_state.value
+    node = member.report
     if node is None or node.data is None or node.data.created_at is None:
         return False
     return node.data.created_at >= to_remote_time(node.clock, snapshot.taken_at).replace(microsecond=0)

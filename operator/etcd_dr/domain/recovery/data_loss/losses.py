@@ -190,7 +190,7 @@ def _clock_lag(member: MemberAssessment) -> timedelta:
     File times use the node's clock, so a slow clock would hide writes made after the restore point. A fast clock is not
     corrected, because it can only overstate the loss.
     """
-    node = member.node_state.value
+    node = member.report
     if node is None or node.clock is None or node.clock.offset_seconds >= -node.clock.resolution_seconds:
         return timedelta(0)
     return timedelta(seconds=-node.clock.offset_seconds)

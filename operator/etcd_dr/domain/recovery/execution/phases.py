@@ -1,7 +1,7 @@
 """Groups the steps of a plan into the few phases that the progress output shows.
 
-A plan orders its steps more finely (`PlanStep.phase`), because that number also decides which steps run concurrently. The
-phases here are derived for display only, and are not stored.
+A plan orders its steps more finely (`PlanStep.phase`), because that number also decides which steps run concurrently.
+The phases here are derived for display only, and are not stored.
 """
 
 from __future__ import annotations

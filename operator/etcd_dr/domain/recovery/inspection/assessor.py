@@ -196,7 +196,7 @@ def _without_guessed_cause(member: MemberAssessment) -> MemberAssessment:
 
     Without an inspection, the diagnosis is unreliable, because the local configuration could be at fault instead.
     """
-    is_guess = member.cause is Cause.MANIFEST_WRONG and member.node_state.value is None
+    is_guess = member.cause is Cause.MANIFEST_WRONG and member.report is None
     return replace(member, cause=Cause.NONE) if is_guess else member
 
 
@@ -217,7 +217,7 @@ def _without_modification_time(inspection: NodeInspection) -> NodeInspection:
 
     This prevents clock skew from affecting data loss estimates or rankings.
     """
-    state = inspection.node_state.value
+    state = inspection.report
     if state is None or state.data is None:
         return inspection
     updated_state = replace(state, data=replace(state.data, written_at=None))
@@ -410,7 +410,7 @@ def _find_proxy_problem(view: ClusterView) -> str:
 
 
 def _unknown_if_not_reached(member: MemberAssessment) -> MemberAssessment:
-    node = member.node_state.value
+    node = member.report
     if (
         member.verdict is not MemberVerdict.DOWN
         or member.failed_endpoints
@@ -444,9 +444,7 @@ def _find_access_problem(inputs: AssessmentInput, *, has_quorum: bool) -> str:
     tls_failures = [failure for _, failure in failures if failure.code == TlsRefused.code]
     if tls_failures and (expired := next(_expired_client_certificate_notes(inputs), "")):
         return expired
-    states = [
-        inspection.node_state.value for inspection in inputs.inspections if inspection.node_state.value is not None
-    ]
+    states = [inspection.report for inspection in inputs.inspections if inspection.report is not None]
     config_failure = next((failure for _, failure in failures if failure.code == ConfigError.code), None)
     if config_failure is not None and any(state.is_running is True for state in states):
         return hint(

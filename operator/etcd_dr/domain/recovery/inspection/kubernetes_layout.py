@@ -25,7 +25,7 @@ def find_kubernetes_layout(inputs: AssessmentInput, rows: Iterable[MemberAssessm
     registered = find_registered_api_servers(inputs.live_api_servers, manifest if is_own else None)
 
     def is_separate(node: NodeInspection) -> bool:
-        report = node.node_state.value
+        report = node.report
         if node.is_new or (report is not None and (report.etcd is not None or report.launch_advice)):
             return False
         if report is not None and report.is_api_server_only:
@@ -33,7 +33,7 @@ def find_kubernetes_layout(inputs: AssessmentInput, rows: Iterable[MemberAssessm
         return any(server.is_on(node_hosts(node)) and not server.had_member for server in registered)
 
     # Without a member list, every node counts as a voter unless it is known to have no etcd.
-    unmatched = [row for row in rows if row.member is None and (row.node_state.value is not None or not row.is_voter)]
+    unmatched = [row for row in rows if row.member is None and (row.report is not None or not row.is_voter)]
     nodes = [row.inspection for row in unmatched if row.inspection is not None]
     return KubernetesLayout(
         has_data=bool(registered) or (expects is not None and bool(expects.is_kubernetes)),
@@ -45,7 +45,7 @@ def find_kubernetes_layout(inputs: AssessmentInput, rows: Iterable[MemberAssessm
 def node_hosts(node: NodeInspection) -> set[str]:
     """Return the known names and addresses of a node."""
     hosts = {node.node, *re.split(r"[@\s/\[\]]+", node.location)}
-    if (report := node.node_state.value) is not None:
+    if (report := node.report) is not None:
         hosts.add(report.hostname.lower())
         if server := report.api_server or report.other_api_server:
             hosts |= server.own_addresses
@@ -62,7 +62,7 @@ def separate_writers(assessment: Assessment, etcd_nodes: Collection[str]) -> dic
             urls += (*member.launch.client_urls, *member.launch.urls("listen-client-urls"))
     writers = {}
     for node in assessment.kubernetes.separate_nodes if urls else ():
-        report = node.node_state.value
+        report = node.report
         if report is None or report.api_server is None or node.node in assessment.kubernetes.obstacles:
             continue
         if report.writers and report.api_server.uses_any(urls):

@@ -168,8 +168,8 @@ def evaluate_member(row: MemberAssessment, cluster: ClusterEvidence) -> MemberAs
         evaluator.evaluate_live(row.observation, row.observation.latest_status)
     elif row.foreign_observation is not None and row.foreign_observation.latest_status is not None:
         evaluator.evaluate_foreign(row.foreign_observation.latest_status)
-    elif row.node_state.value is not None:
-        evaluator.evaluate_inspected(row.node_state.value)
+    elif row.report is not None:
+        evaluator.evaluate_inspected(row.report)
     else:
         evaluator.evaluate_uninspected()
     return evaluator.build_assessment()
@@ -192,7 +192,7 @@ class _MemberEvaluator:
 
     def build_assessment(self) -> MemberAssessment:
         row = self._row
-        state = self._row.node_state.value
+        state = self._row.report
         status = self._row.observation.latest_status if self._row.observation else None
         if state is not None and state.etcd is not None and state.etcd.forces_new_cluster:
             # This cause overrides any other, because the member's next start would remove all other members.
@@ -237,7 +237,7 @@ class _MemberEvaluator:
             )
         self._can_be_source = True
         self._check_data_and_alarms(status)
-        self._record_fault(_find_deleted_files(self._row.node_state.value))
+        self._record_fault(_find_deleted_files(self._row.report))
         if not self._cause:
             self._record_fault(self._find_address_change())
         self._check_certificates(observation)
@@ -530,7 +530,7 @@ class _MemberEvaluator:
             self._evidence.append(fault.evidence)
 
     def _check_certificates(self, endpoint: EndpointObservation) -> None:
-        fault = self._find_expired_certificate(endpoint) or _find_tls_failure(self._row.node_state.value, endpoint)
+        fault = self._find_expired_certificate(endpoint) or _find_tls_failure(self._row.report, endpoint)
         if fault is None:
             return
         if not self._cause or self._cause is Cause.MANIFEST_WRONG:
@@ -553,7 +553,7 @@ class _MemberEvaluator:
 
     def _find_address_change(self) -> FaultEvidence | None:
         row = self._row
-        state = self._row.node_state.value
+        state = self._row.report
         if state is None or state.etcd is None:
             return None
         listed_urls = row.member.peer_urls if self._cluster.view.members is not None and row.member else None
@@ -597,7 +597,7 @@ def apply_recorded_fault(member: MemberAssessment, cluster: ClusterEvidence) -> 
     fault = cluster.inputs.member_faults.get(member.name)
     if fault is None or not member.has_cluster_data or parse_etcd_id(fault.cluster_id) != cluster.cluster_id:
         return member
-    state = member.node_state.value
+    state = member.report
     created_at = member.data.created_at if member.data is not None else None
     if state is not None and created_at is not None and created_at > to_remote_time(state.clock, fault.found_at):
         return member
@@ -689,7 +689,7 @@ def _find_peer_rejection(row: MemberAssessment, inputs: AssessmentInput) -> Faul
     if row.id is None:
         return None
     for inspection in inputs.inspections:
-        state = inspection.node_state.value
+        state = inspection.report
         if state is None or inspection is row.inspection:
             continue
         read_at = to_remote_time(state.clock, inputs.at)

@@ -52,7 +52,7 @@ class NewMachineRules(PlatformInterface):
         return node.not_blank_reason
 
     def _machine_obstacle(self, assessment: Assessment, machine: MemberAssessment) -> str:
-        state = machine.node_state.value
+        state = machine.report
         if state is None:
             failure = machine.node_state.failure
             return f"cannot inspect the new machine {machine.node}" + (f": {failure.message}" if failure else "")

@@ -27,7 +27,7 @@ def possible_peer_endpoints(inspections: Sequence[NodeInspection], observation: 
     known_hosts = {url_host_port(endpoint.endpoint)[0] for endpoint in observation.endpoints}
     for launch in filter(None, (inspection.launch for inspection in inspections)):
         known_hosts.update(url_host_port(url)[0] for url in (*launch.peer_urls, *launch.client_urls))
-    reports = filter(None, (inspection.node_state.value for inspection in inspections))
+    reports = filter(None, (inspection.report for inspection in inspections))
     urls = dict.fromkeys(url for report in reports for url in _mentioned_client_urls(report))
     return [url for url in urls if url_host_port(url)[0] not in known_hosts][:_MAX_ENDPOINTS]
 

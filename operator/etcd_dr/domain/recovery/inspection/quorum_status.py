@@ -89,7 +89,7 @@ def _describe_members(members: Sequence[MemberAssessment], singular: str, plural
 
 def _diagnostic_hint(member: MemberAssessment) -> str:
     name = member.name
-    state = member.node_state.value
+    state = member.report
     lost = f"If the member is permanently lost, specify --assume-lost {name}."
     intact = f"If its data is intact, specify --assume-intact {name}."
     if state is not None:

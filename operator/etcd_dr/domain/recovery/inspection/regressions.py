@@ -8,8 +8,8 @@ Revision regressions:
 - Snapshots, the change log and the members' databases contain only committed writes, and a majority has logged each
   committed write. If the members that lack such a write can form a quorum, they have lost data. They could elect a
   leader without that write, even if the member that has it is started too.
-- A member with a brand-new database has definitely lost its data (`domain/recovery/inspection/member_verdicts.py`). Any other
-  database may have been restored intentionally, so the user decides whether to keep it.
+- A member with a brand-new database has definitely lost its data (`domain/recovery/inspection/member_verdicts.py`). Any
+  other database may have been restored intentionally, so the user decides whether to keep it.
 
 Hidden data (in a renamed directory, or only in the WAL):
 
@@ -504,9 +504,7 @@ def is_store_ahead(view: ClusterView, snapshots: Sequence[Snapshot], log: Change
 def is_unresponsive_member_ahead(view: ClusterView, inspections: Sequence[NodeInspection]) -> bool:
     reported_revisions = {status.member_id: status.revision for _, status in view.statuses}
     running = (
-        state.data
-        for inspection in inspections
-        if (state := inspection.node_state.value) and state.is_running is not False
+        state.data for inspection in inspections if (state := inspection.report) and state.is_running is not False
     )
     unresponsive_revisions = [
         data.peek.revision for data in running if data and data.peek and data.member_id not in reported_revisions

@@ -104,7 +104,7 @@ def _all_nodes(assessment: Assessment) -> list[NodeInspection]:
 
 
 def has_api_server(node: NodeInspection | None) -> bool:
-    return node is not None and node.node_state.value is not None and API_SERVER in node.node_state.value.writers
+    return node is not None and node.report is not None and API_SERVER in node.report.writers
 
 
 def _find_uncontrolled(
@@ -116,7 +116,7 @@ def _find_uncontrolled(
 
     for node in layout.separate_nodes:
         remaining = [server for server in remaining if not server.is_on(node_hosts(node))]
-        is_lost = node.node_state.value is None and assessment.declarations.get(node.node) is UserDeclaration.LOST
+        is_lost = node.report is None and assessment.declarations.get(node.node) is UserDeclaration.LOST
         if node.node not in fenced and not is_lost:
             yield node.node, layout.obstacles.get(node.node) or _describe_obstacle(node)
 
@@ -142,7 +142,7 @@ def _member_hosts(member: MemberAssessment) -> set[str]:
 def _describe_obstacle(node: NodeInspection | None) -> str:
     if node is None:
         return _NO_ACCESS
-    report = node.node_state.value
+    report = node.report
     if report is None:
         return node.node_state.failure.message.rstrip(".") if node.node_state.failure else _NO_ACCESS
     server = report.other_api_server or report.api_server

@@ -79,7 +79,7 @@ class FollowUpRules:
     def stores_kubernetes(self, assessment: Assessment) -> bool:
         if assessment.server is not None or assessment.kubernetes.has_data or assessment.kubernetes.separate_nodes:
             return True
-        nodes = (member.node_state.value for member in assessment.members)
+        nodes = (member.report for member in assessment.members)
         return any(node is not None and API_SERVER in node.writers for node in nodes)
 
     def exclusion_hint(self, *, has_node: bool, is_lost: bool) -> str:

@@ -127,7 +127,7 @@ def raise_if_restore_is_blocked(
         if is_serving_without_data_loss(assessment) and not options.allow_data_loss:
             raise _has_quorum_error(assessment, "the cluster has quorum", command)
         return
-    uninspected = [member for member in assessment.members if member.node_state.value is None]
+    uninspected = [member for member in assessment.members if member.report is None]
     has_nodes = assessment.server is None and any(member.node for member in assessment.members)
     if has_nodes and (problem := describe_unstoppable_members(uninspected)):
         raise NodeUnreachable(problem_summary(problem), subject=assessment.cluster, next_step=problem_advice(problem))

@@ -112,7 +112,7 @@ def choose_new_members(assessment: Assessment) -> NewMembers:
     for member in assessment.members:
         if member.is_blank:
             continue
-        state = member.node_state.value
+        state = member.report
         launch = member.launch
         if reason := _exclusion_reason(member):
             excluded[member.name] = "declared permanently lost" if member.verdict is MemberVerdict.SAID_LOST else reason
@@ -154,11 +154,11 @@ def _configure_nodes_hint(assessment: Assessment) -> str:
 def _exclusion_reason(member: MemberAssessment) -> str:
     if not member.node:
         return "the member does not match any configured node"
-    if member.node_state.value is None:
+    if member.report is None:
         failure = member.node_state.failure
         return f"cannot inspect node {member.node}" + (f": {failure.message}" if failure else "")
     if member.launch is None:
-        return member.node_state.value.unknown_launch_message
+        return member.report.unknown_launch_message
     if not (member.launch.member_name and member.launch.peer_urls):
         return f"the etcd settings on {member.node} do not specify a member name or a peer URL"
     return ""

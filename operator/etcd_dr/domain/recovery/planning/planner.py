@@ -6,8 +6,9 @@
   is a fresh bootstrap on empty disks.
 - A surviving member is preferred over a snapshot, unless the snapshot is newer. Creating a new cluster is not
   recommended while a member's data is unreadable, because that data may be the newest.
-- A method that has already failed in the same situation is not recommended (`domain/recovery/planning/past_failures.py`).
-- A platform provides the node operations, and can add methods of its own (`planning_rules.py`).
+- A method that has already failed in the same situation is not recommended
+  (`domain/recovery/planning/past_failures.py`).
+- A platform provides the node operations, and can add methods of its own (`platform.py`).
 """
 
 from __future__ import annotations
@@ -105,7 +106,7 @@ def _block_if_uncertain(candidate: Candidate, assessment: Assessment) -> Candida
     obstacle = new_machine_obstacle(assessment) or combine_problems(
         state.uncertain_launch
         for member in assessment.members
-        if (state := member.node_state.value) is not None
+        if (state := member.report) is not None
         and (member.node in nodes or (creates_cluster and member.verdict is not MemberVerdict.SAID_LOST))
     )
     return candidate.model_copy(update={"obstacle": obstacle, "needs": (), "because": ()}) if obstacle else candidate

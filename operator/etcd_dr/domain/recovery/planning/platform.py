@@ -1,7 +1,6 @@
 """The interface through which a platform takes part in planning a recovery.
 
-A platform subclasses `PlanningRules` in `domain/<platform>/planning.py`. The planner itself decides which data is kept,
-which method is recommended, and how far the revision is bumped.
+The planner makes the initial recommendation, which a platform can revise, and calculates the revision bump.
 """
 
 from __future__ import annotations

@@ -185,7 +185,7 @@ def _describe_effect(member: MemberAssessment, database_bytes: int) -> str:
 
 
 def _manual_steps(assessment: Assessment, member: MemberAssessment) -> tuple[str, ...]:
-    if not assessment.has_quorum or (member.node and member.node_state.value is not None):
+    if not assessment.has_quorum or (member.node and member.report is not None):
         return ()
     platform = load_advice(assessment.platform)
     remove = (
@@ -317,11 +317,11 @@ def _node_obstacle(assessment: Assessment, member: MemberAssessment) -> str:
     launch = member.launch
     if not member.node:
         return "the member does not match any configured node"
-    if member.node_state.value is None:
+    if member.report is None:
         return f"node {member.node} is unreachable"
     if launch is None:
         return hint(
-            member.node_state.value.unknown_launch_message,
+            member.report.unknown_launch_message,
             "If the etcd manifest or unit was moved, move it back.",
             f"Use the following steps only if {member.node} is a new machine.",
             _new_machine_hint(assessment, member),
@@ -464,6 +464,6 @@ def verify_replaced(plan: StepList, members: Sequence[MemberAssessment], *, othe
 
 def _stop_and_remove(plan: StepList, member: MemberAssessment, *, through: Sequence[MemberAssessment]) -> None:
     plan.start_phase()
-    if member.node and member.node_state.value is not None and not member.is_blank:
+    if member.node and member.report is not None and not member.is_blank:
         plan.add(steps.StopEtcd, node=member.node, why="a removed member must not keep running")
     plan.remove_member(member, through=through)

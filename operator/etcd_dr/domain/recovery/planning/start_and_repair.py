@@ -237,7 +237,7 @@ def _check_start_preconditions(
         return Preconditions(obstacle)
     needs_repair = _members_needing_manual_fix(assessment)
     unknown = [m for m in assessment.voters if m.verdict is MemberVerdict.UNKNOWN]
-    uninspected = [m for m in unknown if m.node_state.value is None]
+    uninspected = [m for m in unknown if m.report is None]
     # These problems, such as a moved manifest, prevent a member from starting even though its node is reachable.
     launch_problems = combine_problems(
         hint(
@@ -245,7 +245,7 @@ def _check_start_preconditions(
             "Fix this problem, then run the assessment again.",
         )
         for m in unknown
-        if (state := m.node_state.value) is not None
+        if (state := m.report) is not None
     )
     confirm_intact = Preconditions(
         required_flags=tuple(f"--assume-intact {m.name}" for m in uninspected),

@@ -101,7 +101,7 @@ def _check_node_access(selection: Selection) -> Iterator[Finding]:
     names_by_problem: dict[str, list[str]] = {}
     advice: dict[str, str] = {}
     for member in assessment.members:
-        if access := selection.session.platform_checks.describe_api_access(member.node_state.value):
+        if access := selection.session.platform_checks.describe_api_access(member.report):
             yield passed_check(f"node {member.node}", access)
             continue
         is_given_up = member.verdict is MemberVerdict.SAID_LOST or member.name in replaced
@@ -115,7 +115,7 @@ def _check_node_access(selection: Selection) -> Iterator[Finding]:
 
 
 def _find_access_problem(member: MemberAssessment) -> tuple[str, str] | None:
-    report = member.node_state.value
+    report = member.report
     failure = member.node_state.failure
     if not member.node:
         return "no node was found for this member", "Specify every node with --ssh-node ADDRESS."

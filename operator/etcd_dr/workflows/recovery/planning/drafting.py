@@ -116,7 +116,7 @@ class PlanDrafter:
         """Return the nodes to compare with a snapshot. The files of the old nodes do not fit new machines."""
         if self.control_plane is None or not (assessment.new_machines or assessment.kubernetes.separate_nodes):
             return self.control_plane
-        kept = {m.node for m in assessment.members if m.node_state.value is not None and not m.is_new_machine}
+        kept = {m.node for m in assessment.members if m.report is not None and not m.is_new_machine}
         return SelectedNodes(self.control_plane, {*kept, *separate_writers(assessment, kept)})
 
     def _with_environment_differences(

@@ -1,4 +1,4 @@
-"""The interface through which a platform completes and checks a plan, in `workflows/<platform>/checks.py`."""
+"""The interface through which a platform completes and checks a plan. `RecoveryWiring.checks` builds it."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ class PlatformChecks:
         return [
             member.node
             for member in assessment.members
-            if member.node and member.node_state.value is None and member.name not in replaced
+            if member.node and member.report is None and member.name not in replaced
         ]
 
     def adjust_differences(self, plan: Plan, open_ports: Callable[[], RecoveryPorts]) -> Plan:

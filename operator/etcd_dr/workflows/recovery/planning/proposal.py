@@ -150,9 +150,7 @@ def current_plan_facts(plan: Plan, result: AssessmentResult) -> PlanFacts:
     if plan.expected is not None:
         # A member that rejects this machine's certificate keeps its verdict, but would serve next to the new cluster.
         members = (
-            replace(member, verdict=MemberVerdict.ANSWERS)
-            if member.is_running and member.node_state.value is None
-            else member
+            replace(member, verdict=MemberVerdict.ANSWERS) if member.is_running and member.report is None else member
             for member in assessment.members
         )
         assessment = replace(assessment, members=tuple(members))

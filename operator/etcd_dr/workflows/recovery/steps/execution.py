@@ -304,9 +304,6 @@ class RecoveryExecution:
             raise missing_requirement_error(KubeletNode)
         return node
 
-    def read_database(self, node: str, write: Callable[[bytes], object]) -> None:
-        self.ports.access.read_database(node, write, self)
-
     @contextmanager
     def member(self, endpoint: str) -> Iterator[EtcdMember]:
         with closing(self.ports.connector.connect(endpoint)) as connection:

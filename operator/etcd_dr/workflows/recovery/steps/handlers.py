@@ -1,6 +1,6 @@
 """Maps each type of recovery step to the functions that execute and undo it, and to the protocol that they need.
 
-This module lists the shared steps, and each platform adds its own (see `platform_steps.py`). mypy checks that the
+This module lists the shared steps, and each platform adds its own (see `platform.py`). mypy checks that the
 functions accept their step type, and a test checks that every step type has a handler.
 """
 

@@ -102,7 +102,7 @@ def _download_member(member: ComparedMember, execution: RecoveryExecution, file:
             return
         file.clear()
     with execution.context.phase(f"copying from {member.node}"):
-        execution.read_database(member.node, write)
+        execution.ports.access.read_database(member.node, write, execution)
 
 
 def _stream_member(member: ComparedMember, execution: RecoveryExecution, write: _Write) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from builders.kubeadm_files import api_server, static_pod
-from etcd_dr.adapters.kubeadm.members import KubeadmMembers
+from etcd_dr.adapters.kubeadm.member_routes import KubeadmMembers
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.cluster import Member
 from etcd_dr.errors import ConfigError

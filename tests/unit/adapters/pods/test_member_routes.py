@@ -25,7 +25,7 @@ from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.adapters.pods import port_forward
-from etcd_dr.adapters.pods.members import StatefulSetMembers
+from etcd_dr.adapters.pods.member_routes import StatefulSetMembers
 from etcd_dr.config.connections import EtcdInPods, EtcdSection
 from etcd_dr.errors import ConfigError, EtcdError, MemberNotAsked, MemberUnreachable
 from fakes.etcd import FakeCluster
