@@ -80,7 +80,7 @@ def removal_record(pruned: Snapshot, signature: SignatureCheck = TRUSTED, **over
         "reason": f"daily: {DAILY[0].id} covers the same period",
         "revision": 1,
         "database_bytes": 1,
-        "proofs": [
+        "verifications": [
             PastVerification(level=check.level, result=check.result, at=check.at) for check in pruned.verifications
         ],
     }

@@ -13,6 +13,8 @@ from etcd_dr.adapters.etcd.keys import GrpcKeyClient
 from etcd_dr.adapters.etcd.keys_connection import ClusterConnection
 from etcd_dr.adapters.etcd.keys_errors import permission_error
 from etcd_dr.adapters.etcd.proto import rpc_pb2
+from etcd_dr.config.connections import TalosSection
+from etcd_dr.config.target import Target
 from etcd_dr.domain.keys.plan import ConditionalWrite
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.errors import AccessDenied, ConfigError, EtcdError, ForeignCluster, MemberTimeout, MemberUnreachable
@@ -130,7 +132,7 @@ def test_permission_error_explains_how_to_log_in() -> None:
 
 
 def test_talos_requires_etcd_endpoints() -> None:
-    toolset = ConfiguredToolset(SimpleNamespace(etcd=None, talos=object()), fake_context())
+    toolset = ConfiguredToolset(Target(talos=TalosSection()), fake_context())
 
     with pytest.raises(ConfigError, match="Talos API"):
         toolset.open_key_client()
