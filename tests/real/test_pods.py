@@ -44,6 +44,7 @@ pytestmark = [pytest.mark.suite("pods"), pytest.mark.timeout(1800)]
 
 ALREADY_BOOTSTRAPPED = "has already been bootstrapped"
 RAFT_LOG_LOST = "Was the raft log corrupted, truncated, or lost?"
+SERVING = "ready to serve client requests"
 
 
 @dataclass(frozen=True)
@@ -148,21 +149,33 @@ class Scenario:
             self.etcd.kubectl("exec", pod, "--", "etcdctl", "--command-timeout=60s", "move-leader", successor_id)
         self.etcd.etcdctl(pod, "get", "/")  # a linearizable read waits until the member has the leader's entries
 
-    def lose_follower_pvc(self, pod: str) -> None:
+    def lose_follower_pvc(self, pod: str, *, during_dns_outage: bool = False) -> None:
         """Delete a follower's PVC while the cluster has quorum, and wait until the new, empty member crashes.
 
         The new member exits if a peer confirms within one second that the member already exists (etcd's
         `isMemberBootstrapped`). Otherwise, it starts and panics, because the leader expects entries that it has lost.
-        A newly elected leader may have no such record and admit the member, so the leadership is moved first.
+        A leader that was elected in the meantime expects none, and heals the member. The PVC is then deleted again.
         """
-        self.make_follower(pod)
-        self.etcd.delete_pvcs(pod)
-        self.wait_for_log(pod, ALREADY_BOOTSTRAPPED, RAFT_LOG_LOST)
+        for _ in range(3):
+            self.make_follower(pod)
+            volume = self.etcd.get("pvc", f"etcd-data-{pod}")["spec"]["volumeName"]
+            if during_dns_outage:
+                with pause_dns(self.etcd.cluster):
+                    self.etcd.delete_pvcs(pod)
+                    self.wait_for_log(pod, "starting local member")
+            else:
+                self.etcd.delete_pvcs(pod)
+            if SERVING not in self.wait_for_log(pod, ALREADY_BOOTSTRAPPED, RAFT_LOG_LOST, SERVING):
+                return
+            self.etcd.kubectl("delete", "persistentvolume", volume, "--ignore-not-found")
+        pytest.fail(f"{pod} rejoined the cluster after each deletion of its PVC")
 
-    def wait_for_log(self, pod: str, *messages: str) -> None:
-        """Wait until the pod's log contains any of the messages."""
+    def wait_for_log(self, pod: str, *messages: str) -> str:
+        """Wait until the pod's log contains any of the messages, and return the log."""
+        log = ""
 
         def has_message() -> bool:
+            nonlocal log
             log = self.etcd.read_log(pod)
             return any(message in log for message in messages)
 
@@ -170,8 +183,9 @@ class Scenario:
             wait_for(f"one of {messages} in the log of {pod}", has_message, seconds=600, every=2)
         except TimeoutError as error:
             error.add_note(self.etcd.kubectl("get", "pods,persistentvolumeclaims"))
-            error.add_note(self.etcd.read_log(pod)[-3000:])
+            error.add_note(log[-3000:])
             raise
+        return log
 
     def remove_member(self, pod: str) -> None:
         """Remove a member. etcd rejects this until it has been connected to all members for five seconds."""
@@ -282,6 +296,7 @@ def test_advice_saves_the_volume_of_a_terminating_pvc(pods_set: Callable[..., Et
     assert etcd.data_of("etcd-1") == data
 
 
+@pytest.mark.suite("pods-restore")
 def test_advice_moves_the_data_from_an_emptydir_to_a_pvc(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     etcd = pods_set(size=1, reclaim="Delete")
     etcd.client.is_paused = True
@@ -369,6 +384,7 @@ def test_rebuilds_from_the_survivor_after_two_pods_bootstrap_an_empty_cluster(
     scenario.assert_recovered(outcome)
 
 
+@pytest.mark.suite("pods-restore")
 def test_restores_the_snapshot_after_all_volumes_are_deleted(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     scenario = Scenario(pods_set(reclaim="Delete"))
     scenario.lose_all_pvcs()
@@ -420,13 +436,8 @@ def test_starts_a_statefulset_that_was_scaled_to_zero(pods_set: Callable[..., Et
 def test_recovers_an_empty_member_that_started_during_a_dns_outage(
     pods_set: Callable[..., EtcdStatefulSet], reclaim: str, method: RecoveryMethod
 ) -> None:
-    etcd = pods_set(reclaim=reclaim)
-    scenario = Scenario(etcd)
-    scenario.make_follower("etcd-1")
-    with pause_dns(etcd.cluster):
-        etcd.delete_pvcs("etcd-1")
-        scenario.wait_for_log("etcd-1", "starting local member")
-    scenario.wait_for_log("etcd-1", RAFT_LOG_LOST)
+    scenario = Scenario(pods_set(reclaim=reclaim))
+    scenario.lose_follower_pvc("etcd-1", during_dns_outage=True)
 
     assert scenario.recommended_methods() == [method]
     outcome = scenario.recover()
@@ -435,6 +446,7 @@ def test_recovers_an_empty_member_that_started_during_a_dns_outage(
 
 
 @pytest.mark.parametrize("command", ["restore", "recover run"])
+@pytest.mark.suite("pods-restore")
 def test_restores_without_a_configuration_or_a_recipient(
     pods_set: Callable[..., EtcdStatefulSet], command: str
 ) -> None:
@@ -469,6 +481,7 @@ def test_restores_without_a_configuration_or_a_recipient(
     scenario.assert_recovered(json.loads(result.stdout))
 
 
+@pytest.mark.suite("pods-restore")
 def test_restore_without_permission_to_port_forward_fails_in_the_preflight(
     pods_set: Callable[..., EtcdStatefulSet],
 ) -> None:
@@ -497,6 +510,7 @@ def test_restore_without_permission_to_port_forward_fails_in_the_preflight(
     scenario.assert_recovered(scenario.run_json("recover", "resume", plan["recovery_id"]))
 
 
+@pytest.mark.suite("pods-restore")
 def test_deleted_pods_need_no_recovery_and_an_aborted_restore_loses_no_data(
     pods_set: Callable[..., EtcdStatefulSet],
 ) -> None:
@@ -514,6 +528,7 @@ def test_deleted_pods_need_no_recovery_and_an_aborted_restore_loses_no_data(
     scenario.assert_recovered(outcome)
 
 
+@pytest.mark.suite("pods-restore")
 def test_resumes_a_killed_restore_after_scaling_to_zero_deleted_the_pvcs(
     pods_set: Callable[..., EtcdStatefulSet],
 ) -> None:
@@ -763,6 +778,7 @@ def test_restores_from_the_url_of_a_copy_without_a_configuration(
         scenario.assert_recovered()
 
 
+@pytest.mark.suite("pods-restore")
 def test_deleted_prefix_is_restored_and_the_printed_command_reverts_it(
     pods_set: Callable[..., EtcdStatefulSet],
 ) -> None:
