@@ -31,13 +31,13 @@ def nodes(plane, tmp_path):
 
 
 def fail_after(monkeypatch, step_type):
-    handler = step_handlers("local")[step_type]
+    handler = step_handlers("systemd")[step_type]
 
     def execute(step, execution):
         handler.execute(step, execution)
         raise NodeFault("injected")
 
-    monkeypatch.setitem(step_handlers("local"), step_type, replace(handler, execute=execute))
+    monkeypatch.setitem(step_handlers("systemd"), step_type, replace(handler, execute=execute))
 
 
 def test_fault_in_any_step_before_the_switch_leaves_etcd_serving_and_an_abort_cleans_up(nodes, plane, monkeypatch):
