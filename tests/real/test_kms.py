@@ -22,7 +22,7 @@ from etcd_dr.adapters.nodes.script_files import load_script
 from etcd_dr.adapters.nodes.shell import LocalShell, NodeSession
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
 from etcd_dr.errors import CheckFailed, RecoveryError
-from etcd_dr.ports.kubeadm import MachineFile
+from etcd_dr.ports.kubeadm import KubeadmNode, MachineFile
 from etcd_dr.workflows.kubeadm.access import as_control_plane_files, shared_files
 from etcd_dr.workflows.kubeadm.cluster_reader import ClusterReader
 from etcd_dr.workflows.kubeadm.kms_check import check_kms_plugins
@@ -91,7 +91,7 @@ def database(program: Path, kube_apiserver_program: Path, kube_etcd) -> Path:
     return snapshot
 
 
-class BlankMachine:
+class BlankMachine(KubeadmNode):
     """A machine without files, whose scripts run on this computer."""
 
     def read_files(self, paths, *, deadline):
@@ -122,7 +122,7 @@ def open_reader(database: Path, files: dict[str, MachineFile], *ignored_checks: 
         ports=SimpleNamespace(tools=SimpleNamespace(key_files=KeyFiles(read_keys))),
         limits=SimpleNamespace(parallel_steps=1, node_deadline=60),
         context=fake_context(),
-        kubeadm_node=lambda _: BlankMachine(),
+        node=lambda _: BlankMachine(),
     )
     return ClusterReader(
         execution, shared_files(files)[0], database, check_kms_plugins(step, execution, files, database)
