@@ -92,7 +92,8 @@ def test_names_the_old_address_of_a_load_balancer_unless_the_service_requests_it
         api.merge(f"{services}/{name}/status", {"status": {"loadBalancer": {"ingress": ingress}}})
         api.delete(f"{services}/{name}")
 
-    result = restore("-n", kube_namespace)
+    # If a Service exists for only milliseconds, the API server's repair loop can allocate its cluster IP again.
+    result = restore("-n", kube_namespace, "--allow", "new-addresses")
 
     assert result.status == 0
     assert "192.0.2.1, lb.example" in result.out
