@@ -70,6 +70,7 @@ def _etcd_versions() -> list[Requirement]:
         _debian_etcd("etcd-3.5.16", suite="trixie"),
         _newer_etcd("etcd-3.6", ETCD_3_6.version, release=ETCD_3_6),
         _newer_etcd("etcd-3.7", "3.7.3"),  # test_upgrades.py reproduces a bug that 3.7.4 has fixed.
+        _newer_etcd("etcd-3.7.4", "3.7.4"),
     ]
 
 

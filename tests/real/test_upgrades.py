@@ -173,11 +173,11 @@ def test_3_7_can_remove_a_stale_member_if_the_cluster_has_quorum(start_with_stal
     upgrade = start_with_stale_member(size=3)
     members = upgrade.member_ids()
     upgrade.rolling_restart(require_etcd("3.6"))
-    upgrade.rolling_restart(require_etcd("3.7"))
+    upgrade.rolling_restart(require_etcd("3.7", since=4))
 
     [stale_id] = upgrade.member_ids() - members
     upgrade.remove(stale_id)
-    upgrade.rolling_restart(require_etcd("3.7"))
+    upgrade.rolling_restart(require_etcd("3.7", since=4))
 
     assert upgrade.member_ids() == members
     assert upgrade.is_data_intact
@@ -187,7 +187,7 @@ def test_stale_members_count_as_voters_on_3_7(start_with_stale_member: StartClus
     """The cluster loses quorum on 3.7 and regains it on 3.6. A restart with a newer 3.5 removes the stale member."""
     upgrade = start_with_stale_member()
     old = require_etcd("3.6")
-    new = require_etcd("3.7")
+    new = require_etcd("3.7", since=4)
     upgrade.rolling_restart(old)
     assert upgrade.check("3.7") == {STALE_MEMBER}
 
@@ -306,7 +306,7 @@ def test_3_6_does_not_start_after_a_3_7_snapshot_is_restored_on_3_5(
 ) -> None:
     """The storage version stays at 3.7, so the only possible upgrade is to 3.7."""
     old = require_etcd("3.5", since=26)
-    new = require_etcd("3.7")
+    new = require_etcd("3.7", since=4)
     with upgrade_cluster(tmp_path / "before", new) as before:
         before.wait_for_status(storage_version="3.7")  # A new cluster briefly uses the previous version.
         file = before.snapshot(new)
