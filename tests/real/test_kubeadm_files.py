@@ -36,9 +36,7 @@ def customize_control_plane(site: KubeadmSite) -> None:
     balancer = yaml.safe_load(static_pod("balancer", mounts={"/etc/kubernetes/balancer": "Directory"}))
     balancer["spec"]["containers"][0] |= {"image": "absent", "imagePullPolicy": "Never"}
     files = {
-        ENCRYPTION: encryption_config(("aescbc", "key1", b"k" * 32)).replace(
-            b"{", b'{"apiVersion": "apiserver.config.k8s.io/v1", ', 1
-        ),
+        ENCRYPTION: encryption_config(("aescbc", "key1", b"k" * 32)),
         AUDIT_POLICY: b"apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: None}]",
         BALANCER_SCRIPT: b"#!/bin/sh\n",
         BALANCER: yaml.safe_dump(balancer).encode(),
