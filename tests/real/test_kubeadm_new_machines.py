@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.hints import hint_commands
 from real.kubeadm.cluster import PATCHES
 from real.kubeadm.machines import Machine
 from real.kubeadm.production import ENCRYPTION_CONFIG, WORKER, ProductionSite
@@ -23,6 +22,7 @@ from real.kubeadm.reprovisioning import (
     run,
     run_until_killed,
     succeed,
+    task_commands,
 )
 from real.kubeadm.sites import CREDENTIALS
 from real.kubeadm.user import User
@@ -193,8 +193,7 @@ def test_refuses_machines_that_are_not_blank(make_site: Callable[..., Production
 
 
 def run_advice_on_worker(site: ProductionSite, user: User, marker: str) -> None:
-    [task] = [task for task in last_report(user)["afterwards"] if marker in task]
-    for command in hint_commands(task):
+    for command in task_commands(user, marker):
         site.cluster.machines[WORKER].run("sh", "-c", command)
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from real.kubeadm.kubespray import CERTIFICATES, ETCD_CERTIFICATES, SCHEDULER_CONFIG, SECRETS_ENCRYPTION, KubespraySite
-from real.kubeadm.reprovisioning import succeed
+from real.kubeadm.reprovisioning import run_as_admin, succeed, task_commands
 from real.kubeadm.sites import CREDENTIALS, STORE_FLAG
 from real.kubeadm.user import User
 
@@ -57,7 +57,9 @@ def test_restores_and_reprovisions_a_cluster_that_was_installed_by_the_readme(
     output = succeed(user, f"restore {site.replace_machines(['cp1'], {'new1': 7})}")
 
     assert "API endpoint changes from 10.0.0.1:6443 to 10.0.0.7:6443" in output
+    assert "is recovered and verified, but 1 worker has not reported" in output
     site.update_worker_proxy()
+    run_as_admin(site, task_commands(user, "restore the webhooks"))
     site.assert_same_cluster({"new1": "cp1"})
     site.kubectl("-n", "kube-system", "rollout", "status", "deployment/etcd-dr")
     site.kubectl("-n", "kube-system", "exec", "deployment/etcd-dr", "--", "etcd-dr", "snapshot", "save")

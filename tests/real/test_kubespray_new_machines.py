@@ -7,7 +7,15 @@ from collections.abc import Callable
 import pytest
 
 from real.kubeadm.kubespray import KubespraySite
-from real.kubeadm.reprovisioning import KILLED, assert_blank, last_report, run_until_killed, succeed
+from real.kubeadm.reprovisioning import (
+    KILLED,
+    assert_blank,
+    last_report,
+    run_as_admin,
+    run_until_killed,
+    succeed,
+    task_commands,
+)
 
 pytestmark = [pytest.mark.suite("kubespray-reprovision"), pytest.mark.timeout(2400)]
 
@@ -25,6 +33,8 @@ def test_replaces_all_machines_and_then_some_of_them(make_site: Callable[..., Ku
 
         assert last_report(user)["way"] == method
         site.update_worker_proxy()
+        if method == "restore":  # The endpoint has changed, so the webhook's worker could not report.
+            run_as_admin(site, task_commands(user, "restore the webhooks"))
         site.assert_same_cluster(predecessors)
 
 

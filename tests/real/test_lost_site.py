@@ -13,7 +13,7 @@ from real.kubeadm import hardening
 from real.kubeadm.cluster import IGNORED_PREFLIGHT_ERRORS
 from real.kubeadm.machines import Machine
 from real.kubeadm.production import ProductionSite
-from real.kubeadm.reprovisioning import FLAGS, assert_blank, fail, last_report, run
+from real.kubeadm.reprovisioning import FLAGS, assert_blank, fail, last_report, run, run_as_admin
 from real.kubeadm.sites import CREDENTIALS
 from real.kubeadm.user import User
 
@@ -35,10 +35,6 @@ class SiteWithKms(ProductionSite):
 
 class SiteWithNodeAsEndpoint(ProductionSite):
     endpoint = ""
-
-
-def run_as_admin(site: ProductionSite, commands: list[str]) -> None:
-    site.user(site.machines[0], "root").succeed("\n".join(["export KUBECONFIG=/etc/kubernetes/admin.conf", *commands]))
 
 
 def join_worker(site: ProductionSite, worker: Machine, commands: list[str]) -> None:
@@ -107,7 +103,7 @@ def test_moves_to_another_endpoint_and_prints_the_webhook_change_that_it_may_not
     assert result.status == 0
     assert site.get_json("configmap", "calico")["data"] == {"KUBERNETES_SERVICE_HOST": "10.0.0.7"}
     assert restore_commands_in_status(site, user) == []
-    relax_webhook, prepare_join = map(hint_commands, last_report(user)["afterwards"][:2])
+    relax_webhook, _, prepare_join = map(hint_commands, last_report(user)["afterwards"][:3])
 
     run_as_admin(site, relax_webhook)
     join_worker(site, worker, prepare_join)

@@ -341,6 +341,16 @@ def test_result_does_not_call_an_unchecked_kubernetes_recovered(recovery: Recove
     assert final_page(recovery.run()).startswith("etcd of prod is recovered and verified, but the state of Kubernetes")
 
 
+@pytest.mark.parametrize("fact", ["missing_workers", "disconnected_workers"])
+def test_result_does_not_call_a_cluster_without_its_workers_recovered(recovery: RecoveryHarness, fact: str) -> None:
+    outcome = recovery.run()
+    report = outcome.report.model_copy(update={"kubernetes": outcome.report.kubernetes | {fact: "worker1, worker2"}})
+
+    page = final_page(replace(outcome, report=report))
+
+    assert page.startswith("the control plane of prod is recovered and verified, but 2 workers have not reported")
+
+
 def test_wait_and_failure_name_what_is_missing(recovery: RecoveryHarness) -> None:
     recovery.kubernetes.runs_pods = False
     reasons: list[str] = []

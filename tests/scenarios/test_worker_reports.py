@@ -9,9 +9,11 @@ from unittest import mock
 import pytest
 
 from builders.recovery import RecoveryHarness
-from etcd_dr.domain.kubeadm.steps import RelaxWebhooks
+from etcd_dr.domain.kubeadm.reporting import KubeadmReporting
+from etcd_dr.domain.kubeadm.steps import CheckMachines, RelaxWebhooks, RestoreWebhooks
 from etcd_dr.domain.nodes.node_objects import NodeObject
 from etcd_dr.domain.recovery.execution.journal import StepFacts
+from etcd_dr.domain.recovery.reporting.platform import StepResults
 from etcd_dr.domain.stale_state import BlockingWebhook
 from etcd_dr.ports.kubernetes import ApiAccess, ServiceWebhook
 from etcd_dr.workflows.kubeadm.api_server import ApiServerPoller
@@ -67,5 +69,27 @@ def test_a_worker_that_accepted_connections_but_does_not_report_is_missing(
 def test_a_running_worker_that_cannot_connect_yet_needs_no_replacement(
     recovery: RecoveryHarness, change: dict[str, str]
 ) -> None:
-    assert observe(recovery, (), unreachable_workers="other", **change)["missing_workers"] == "other"
+    facts = observe(recovery, (), unreachable_workers="other", **change)
+
+    assert (facts["missing_workers"], facts["disconnected_workers"]) == ("other", "with-webhook")
     assert observe(recovery, (), **change)["webhooks_to_relax"] == ""
+
+
+@pytest.mark.parametrize(
+    ("change", "command"),
+    [({"endpoint": "b"}, "systemctl restart kubelet"), ({"new_keys": "ca.crt, ca.key"}, "kubeadm reset")],
+)
+def test_workers_are_reconnected_before_their_webhooks_are_restored(change: dict[str, str], command: str) -> None:
+    results = StepResults(
+        [
+            (mock.Mock(spec=CheckMachines), {"old_endpoint": "a", "endpoint": "a"} | change),
+            (RestoreWebhooks(id="", phase=1), {"webhooks_to_restore": "Restore the webhooks."}),
+        ]
+    )
+    rules = KubeadmReporting()
+
+    reconnect, restore = rules.urgent_tasks(rules.kubernetes_facts(results, gap=""))
+
+    assert command in reconnect
+    assert restore == "Restore the webhooks."
+    assert list(rules.new_machine_tasks(results)) == []

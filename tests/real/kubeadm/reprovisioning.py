@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+from etcd_dr.hints import hint_commands
 from real.kubeadm.production import ProductionSite
 from real.kubeadm.sites import CREDENTIALS, RELEASE, STORE_FLAG
 from real.kubeadm.user import Transcript, User
@@ -69,6 +70,16 @@ def recovery_files(user: User) -> list[Path]:
 
 def last_report(user: User) -> dict:
     return json.loads(max(path for path in recovery_files(user) if path.name == "report.json").read_text())
+
+
+def task_commands(user: User, marker: str) -> list[str]:
+    """Return the commands of the manual step in the last report that contains `marker`."""
+    [task] = [task for task in last_report(user)["afterwards"] if marker in task]
+    return hint_commands(task)
+
+
+def run_as_admin(site: ProductionSite, commands: list[str]) -> None:
+    site.user(site.machines[0], "root").succeed("\n".join(["export KUBECONFIG=/etc/kubernetes/admin.conf", *commands]))
 
 
 def assert_blank(site: ProductionSite, *names: str) -> None:

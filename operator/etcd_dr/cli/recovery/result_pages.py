@@ -94,7 +94,8 @@ def _outcome_headline(outcome: RecoveryOutcome) -> tuple[str, str]:
         return f"etcd of {plan.cluster} is recovered and verified, but the state of Kubernetes is unknown", "doubtful"
     if report.kubernetes.get("pod_refused"):
         return f"{plan.cluster} is recovered, but whether it can run new pods was not tested", "doubtful"
-    if missing := names_in(report.kubernetes, "missing_workers"):
+    missing = [*names_in(report.kubernetes, "missing_workers"), *names_in(report.kubernetes, "disconnected_workers")]
+    if missing:
         workers = format_count(len(missing), "worker has", "workers have")
         return f"the control plane of {plan.cluster} is recovered and verified, but {workers} not reported", "doubtful"
     if report.kubernetes.get("pod_avoided_webhook"):

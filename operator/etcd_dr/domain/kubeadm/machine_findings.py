@@ -83,8 +83,9 @@ def describe_machines(checked: StepFacts, plan: Plan, *, can_ask: bool) -> Itera
 
 def _endpoint_advice(checked: StepFacts) -> Iterator[str]:
     yield (
-        "Workers and other clients stay disconnected until you update them. The report has the commands. Kubernetes "
-        "starts to evict the pods of disconnected workers about five minutes after the control plane has started."
+        "Workers and other clients stay disconnected until you update them. The result lists the commands. "
+        "Kubernetes starts to evict the pods of disconnected workers about five minutes after the control plane has "
+        "started."
     )
     if objects := names_in(checked, "endpoint_settings"):
         yield f"The recovery sets the new endpoint in {format_names(objects)}. A changed workload restarts its pods."

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator
 
-from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG
-from etcd_dr.domain.recovery.execution.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import StepFacts, names_in
 from etcd_dr.hints import ShellCommand, hint
 
 
@@ -16,31 +14,7 @@ def new_machine_tasks(checked: StepFacts) -> Iterator[str]:
 
 
 def _identity_tasks(checked: StepFacts) -> Iterator[str]:
-    new_keys = str(checked.get("new_keys") or "").split(", ")
-    old_endpoint = checked.get("old_endpoint")
-    endpoint = checked.get("endpoint")
-    if "ca.crt" in new_keys:
-        yield hint(
-            "The cluster has a new CA, so replace all kubeconfigs and join the workers again.",
-            "Create the kubeconfigs from /etc/kubernetes/admin.conf.",
-            "To get the join command for the workers, run on a control-plane node:",
-            ShellCommand("kubeadm token create --print-join-command"),
-            "When a worker's Node is NotReady, reset the worker, which stops its pods, and run the join command on it:",
-            ShellCommand("kubeadm reset"),
-        )
-    elif old_endpoint != endpoint:
-        # A worker that uses a local proxy keeps it.
-        expression = f"/localhost\\|127.0.0.1/!s|server: https://.*|server: https://{endpoint}|"
-        names = f" ({workers})" if (workers := checked.get("disconnected_workers")) else ""
-        yield hint(
-            f"The API endpoint has changed from {old_endpoint} to {endpoint}, so update all workers{names} and other "
-            "clients.",
-            "Run on each worker:",
-            ShellCommand(f"sed -i {shlex.quote(expression)} {KUBELET_KUBECONFIG}"),
-            ShellCommand("timeout 60 systemctl restart kubelet"),
-            "Also change the endpoint in your kubeconfigs.",
-        )
-    if "sa.key" in new_keys:
+    if "sa.key" in names_in(checked, "new_keys"):
         yield (
             "The cluster has a new service account key, so restart all pods that use the Kubernetes API, and recreate "
             "the Secrets of long-lived tokens."

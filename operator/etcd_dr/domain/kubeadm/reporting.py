@@ -14,7 +14,7 @@ from etcd_dr.domain.kubeadm.steps import (
     VerifyKubernetes,
     VerifyVersions,
 )
-from etcd_dr.domain.kubeadm.worker_tasks import worker_tasks
+from etcd_dr.domain.kubeadm.worker_tasks import reconnection_task, worker_tasks
 from etcd_dr.domain.recovery.checks.version_advice import group_by_value
 from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.recovery.reporting.platform import ReportingRules, StepResults
@@ -27,6 +27,8 @@ class KubeadmReporting(ReportingRules):
             facts["not_asked"] = "; ".join(map(str, filter(None, (gap, facts.get("not_asked")))))
         if versions := results.by_node("version", VerifyVersions):
             facts["version"] = group_by_value(versions)
+        if task := reconnection_task(results.of(CheckMachines)):
+            facts["clients_to_reconnect"] = task
         return facts
 
     def urgent_tasks(self, kubernetes: StepFacts) -> list[str]:

@@ -50,6 +50,7 @@ def await_workers(poller: ApiServerPoller, *, since: int) -> StepFacts:
         lost = missing & unreachable if are_disconnected else missing
         return {
             "missing_workers": ", ".join(sorted(lost)),
+            "disconnected_workers": ", ".join(sorted(missing - lost)),
             "reporting_workers": len(workers & reporting),
             "stranded_webhooks": ", ".join(webhook.name for webhook in stranded),
             "webhooks_to_relax": _relax_advice(stranded, execution) if lost or unreachable else "",

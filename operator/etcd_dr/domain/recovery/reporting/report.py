@@ -78,7 +78,7 @@ _FACT_LABELS = {
     "pod_avoided_webhook": "webhook that rejects pods in other namespaces",
     "stranded_webhooks": "webhooks without a running node",
 }
-_TASK_FACTS = ("closed_webhooks", "webhooks_to_relax", "webhooks_to_restore")
+_TASK_FACTS = ("clients_to_reconnect", "closed_webhooks", "webhooks_to_relax", "webhooks_to_restore")
 """These facts are listed as manual steps, because their commands do not fit in a table."""
 _DIFFERENCE_TASKS = {
     VERSION_DIFFERS: "Make the versions of the control plane and the restored data consistent.",
