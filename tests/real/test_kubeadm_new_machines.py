@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from real.kubeadm.cluster import PATCHES
-from real.kubeadm.machines import Machine
+from real.kubeadm.machines import Machine, wait_for
 from real.kubeadm.production import ENCRYPTION_CONFIG, WORKER, ProductionSite
 from real.kubeadm.reprovisioning import (
     FLAGS,
@@ -20,6 +20,7 @@ from real.kubeadm.reprovisioning import (
     last_report,
     recovery_files,
     run,
+    run_as_admin,
     run_until_killed,
     succeed,
     task_commands,
@@ -219,18 +220,30 @@ class SiteWithFirstNodeAsEndpoint(ProductionSite):
     endpoint = "10.0.0.1:6443"
 
 
+def is_unreachable(site: ProductionSite, node: str) -> bool:
+    taints = site.get_json("node", node).get("spec", {}).get("taints", ())
+    return any(taint["key"] == "node.kubernetes.io/unreachable" for taint in taints)
+
+
 @pytest.mark.suite("reprovision-endpoints")
 @pytest.mark.parametrize("lost", [["cp1"], ["cp1", "cp2"]], ids=["minority", "majority"])
 def test_changes_the_endpoint_on_surviving_nodes(make_site: Callable[..., ProductionSite], lost: list[str]) -> None:
     site = make_site(SiteWithFirstNodeAsEndpoint, 3)
     user = site.save_snapshot()
     flags = site.replace_machines(lost, {name: 6 + int(name[-1]) for name in lost})
+    if (
+        len(lost) == 1
+    ):  # The survivors notice that the worker has lost its endpoint, and take its webhook out of service.
+        wait_for("an unreachable worker", lambda: is_unreachable(site, WORKER), seconds=180, every=2)
 
     output = succeed(user, f"restore {flags} --control-plane-endpoint {site.cluster.load_balancer}")
 
+    assert f"webhooks {'would' if len(lost) == 1 else 'may'} block the recovery" in output
     assert "cannot reach the kubelets" not in output
     assert not last_report(user)["kubernetes"].get("missing_workers")
     run_advice_on_worker(site, user, "endpoint has changed")
+    if len(lost) == 1 or match_conditions(site):  # After a loss of quorum, the worker may not be marked yet.
+        run_as_admin(site, task_commands(user, "restore the webhooks"))
     site.assert_same_cluster(SAME_NAMES)
 
 

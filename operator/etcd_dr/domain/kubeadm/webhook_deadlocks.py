@@ -1,10 +1,12 @@
 """Predicts which admission webhooks would block the writes that make those webhooks reachable.
 
-An API server cannot call a webhook behind a Service in three situations:
+An API server cannot call a webhook behind a Service in four situations:
 
 - No control-plane node has survived. The first machine has no pod network until the network's DaemonSet has a pod on it.
 - All pods of the webhook ran on lost machines, including a control-plane node. A replacement can start on a new one.
 - All pods of the webhook ran on lost workers. It stays down during the entire recovery, and while new workers join.
+- All pods of the webhook run on workers that cannot connect to the new control plane. The pods leave the Service when
+  Kubernetes marks those workers as unreachable.
 
 If such a webhook fails closed and matches a write that would end the situation, the cluster cannot recover.
 The matching rules are those of k8s.io/apiserver, pkg/admission/plugin/webhook/predicates.
@@ -72,6 +74,7 @@ def predict_deadlocks(
     is_total_loss: bool,
     needs_network_pods: bool,
     lost_workers: Collection[str] = (),
+    disconnects_workers: bool = False,
     has_joins: bool = False,
     updated_objects: Iterable[StoredObject] = (),
 ) -> list[WebhookExemption]:
@@ -79,7 +82,7 @@ def predict_deadlocks(
 
     `lost_nodes` are the control-plane Nodes that the recovery deletes. `needs_network_pods` is false if the first machine
     takes over the pods of an old Node, and can then reach the workers. `has_joins` is true if more machines follow it.
-    `updated_objects` get the new API endpoint.
+    `updated_objects` get the new API endpoint. `disconnects_workers` is true if the endpoint or the CA changes.
     """
     namespaces = {namespace.name: namespace.labels for namespace in records.of_kind("Namespace")}
     network = list(_network_writes(records))
@@ -88,6 +91,11 @@ def predict_deadlocks(
         is_network = any(write.namespace == stored.namespace for write in network)
         startup.append(_Write("UPDATE", stored.resource, stored.namespace, stored.group, stored.labels, is_network))
     new_node = [*_join_writes(), *network]
+    mirror_pod = _Write("CREATE", "pods", "kube-system", labels=_MIRROR_POD_LABELS)
+    new_machines = [*new_node, mirror_pod] if needs_network_pods or has_joins else []
+    # A worker that is still ready may stay so, because the old endpoint may work, or the worker may use a local proxy.
+    disconnected = {node.name: node for node in records.nodes if disconnects_workers and not node.is_control_plane}
+    lost_workers = {*lost_workers, *(name for name, node in disconnected.items() if node.is_unreachable)}
     node_addresses = {address for node in records.nodes for address in node.addresses}
     webhooks = [(webhook, _find_backends(records, *webhook.service)) for webhook in _closed_webhooks(records)]
     gone = {*lost_nodes, *lost_workers}
@@ -109,10 +117,11 @@ def predict_deadlocks(
                 writes += _optional(chain.from_iterable(restarts.values()))
             if backends and all(node in lost_workers for node in backends.values()):
                 writes += (replace(write, is_for_workers=True) for write in _optional([*new_node, *own_restart]))
-                if needs_network_pods or has_joins:
-                    writes += (*new_node, _Write("CREATE", "pods", "kube-system", labels=_MIRROR_POD_LABELS))
+                writes += new_machines
             else:
                 writes += (*own_restart, *_optional(_join_writes() if backends else new_node))
+        elif gone.union(disconnected).issuperset(backends.values()):
+            writes += _optional([*startup, _Write("DELETE", "nodes"), *new_machines])
         if exemption := _exempt(webhook, writes, namespaces):
             exemptions.append(exemption)
     return exemptions

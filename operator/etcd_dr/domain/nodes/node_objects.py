@@ -22,6 +22,7 @@ _MACHINE_LABELS = (
 # Cloud providers and CSI drivers set these, for example topology.kubernetes.io/zone and topology.ebs.csi.aws.com/zone.
 _LOCATION_LABELS = ("topology.", "failure-domain.")
 CONDITION_TAINTS = ("node.kubernetes.io/", "node.cloudprovider.kubernetes.io/")
+UNREACHABLE_TAINT = "node.kubernetes.io/unreachable"
 
 
 class MachineName(BaseModel):
@@ -55,6 +56,11 @@ class NodeObject:
     @property
     def is_control_plane(self) -> bool:
         return CONTROL_PLANE_LABEL in self.labels
+
+    @property
+    def is_unreachable(self) -> bool:
+        """Whether the node controller has stopped receiving the kubelet's heartbeats."""
+        return any(taint.get("key") == UNREACHABLE_TAINT for taint in self.taints)
 
     def is_at(self, machine: MachineName) -> bool:
         return not self.addresses.isdisjoint(machine.addresses)

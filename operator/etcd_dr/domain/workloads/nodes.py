@@ -6,7 +6,13 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from uuid import NAMESPACE_OID, uuid5
 
-from etcd_dr.domain.nodes.node_objects import CONDITION_TAINTS, CONTROL_PLANE_LABEL, NO_LOAD_BALANCER_LABEL, MachineName
+from etcd_dr.domain.nodes.node_objects import (
+    CONDITION_TAINTS,
+    CONTROL_PLANE_LABEL,
+    NO_LOAD_BALANCER_LABEL,
+    UNREACHABLE_TAINT,
+    MachineName,
+)
 from etcd_dr.domain.objects.body import ObjectBody, ObjectField
 from etcd_dr.domain.objects.stored import (
     ANNOTATIONS,
@@ -29,7 +35,6 @@ _TAINT_KEY = ObjectField(1, "key")
 _CONDITIONS = (STATUS, ObjectField(4, "conditions"))
 _ADDRESSES = (STATUS, ObjectField(5, "addresses"), ObjectField(2, "address"))
 _ROLES = {CONTROL_PLANE_LABEL, "node-role.kubernetes.io/master"}
-_UNREACHABLE = "node.kubernetes.io/unreachable"
 _Network = IPv4Network | IPv6Network
 
 
@@ -68,7 +73,7 @@ def check_nodes(states: ClusterStates, pods: PodChanges, *, deleted_nodes: Colle
 
 
 def _is_unreachable(node: StoredObject) -> bool:
-    return _UNREACHABLE in node.body.texts(*_TAINTS, _TAINT_KEY)
+    return UNREACHABLE_TAINT in node.body.texts(*_TAINTS, _TAINT_KEY)
 
 
 def _pod_ranges(node: StoredObject) -> set[_Network]:
@@ -130,7 +135,7 @@ def _mark_unreachable(name: ObjectName, node: StoredObject, taken_ranges: Collec
         for condition in node.body.parts(*_CONDITIONS)
         if condition.text(ObjectField(1, "type")) == "Ready"
     ]
-    taint = node.body.empty().with_value(_TAINT_KEY, value=_UNREACHABLE)
+    taint = node.body.empty().with_value(_TAINT_KEY, value=UNREACHABLE_TAINT)
     taint = taint.with_value(ObjectField(3, "effect"), value="NoSchedule")
     body = _with_marks(node, {}, [taint]).body.with_value(*_CONDITIONS, value=conditions)
     description = "mark it as unreachable"

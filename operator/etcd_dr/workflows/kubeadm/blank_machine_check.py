@@ -158,7 +158,9 @@ def inspect_machines(step: CheckMachines, execution: RecoveryExecution) -> StepF
         "replaced_authorities": ", ".join(replaced_authorities),
         "uses_supplied_ca_key": enables_signing and ca_key in shared,
         **_describe_kubelets({entry.machine.node: entry.kubelet for entry in machines}, blueprint),
-        **describe_nodes(blueprint, records, execution, reader.read_objects),
+        **describe_nodes(
+            blueprint, records, execution, reader.read_objects, has_new_ca=f"{directory}ca.crt" in new_keys
+        ),
     }
 
 

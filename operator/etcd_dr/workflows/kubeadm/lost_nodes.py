@@ -26,15 +26,20 @@ _PARALLEL_PROBES = 8  # By default, sshd allows 10 sessions on one connection.
 
 
 def describe_nodes(
-    blueprint: Blueprint, records: ClusterRecords, execution: RecoveryExecution, read_objects: ReadObjects
+    blueprint: Blueprint,
+    records: ClusterRecords,
+    execution: RecoveryExecution,
+    read_objects: ReadObjects,
+    *,
+    has_new_ca: bool,
 ) -> StepFacts:
     """Return the facts about the old Nodes, and about the webhooks and other objects that depend on them."""
     step = blueprint.step
     lost = blueprint.lost_nodes
     reused = next((node for node in lost if node.name == step.machines[0].name and not step.donor), None)
     change = EndpointChange(blueprint.settings.published_endpoint, blueprint.endpoint)
-    disconnects_workers = change.old != change.new
-    references, facts = _search_endpoint(change, read_objects) if disconnects_workers else ([], {})
+    changes_endpoint = change.old != change.new
+    references, facts = _search_endpoint(change, read_objects) if changes_endpoint else ([], {})
     updated = [reference.stored for reference in references if reference.has_known_settings]
     unreachable = _find_unreachable_workers(step.machines[0].node, records, execution)
     has_joins = len(step.machines) > 1
@@ -44,7 +49,8 @@ def describe_nodes(
         lost_nodes={node.name for node in lost if node is not reused},
         lost_workers=unreachable,
         is_total_loss=not step.donor,
-        needs_network_pods=reused is None or replaces_daemons or (disconnects_workers and has_joins),
+        needs_network_pods=reused is None or replaces_daemons or (changes_endpoint and has_joins),
+        disconnects_workers=changes_endpoint or has_new_ca,
         has_joins=has_joins,
         updated_objects=updated,
     )
@@ -55,7 +61,7 @@ def describe_nodes(
     facts |= {
         "webhooks": _to_json(exemptions),
         "worker_webhooks": _to_json(without_workers),
-        "disconnected_workers": format_names(sorted(records.worker_kubelets)) if disconnects_workers else "",
+        "disconnected_workers": format_names(sorted(records.worker_kubelets)) if changes_endpoint else "",
         "unreachable_workers": ", ".join(unreachable),
         "location_labels": ", ".join(sorted({label for node in lost for label in node.location_labels})),
         "lacks_cloud_provider": any(node.provider_id for node in lost)

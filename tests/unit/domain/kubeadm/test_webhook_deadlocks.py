@@ -153,6 +153,27 @@ def test_a_webhook_on_lost_workers_blocks_their_replacements_but_not_a_reused_no
     assert not exemption.is_required
 
 
+def predict_with_disconnected_worker(situation: dict[str, Any], *taints: str) -> list[WebhookExemption]:
+    worker = manifest("v1", "Node", "worker", spec={"taints": [{"key": key, "effect": "NoExecute"} for key in taints]})
+    records = ClusterRecords(list(map(stored, [*cluster_objects(), KUBE_SYSTEM, worker, webhook_configuration()])))
+    return predict_deadlocks(records, lost_nodes={"cp2"}, disconnects_workers=True, **situation)
+
+
+@pytest.mark.parametrize("situation", [SURVIVOR, OLD_NAME | {"has_joins": True}])
+@pytest.mark.parametrize(("taint", "is_certain"), [("node.kubernetes.io/unreachable", True), ("dedicated", False)])
+def test_a_webhook_on_disconnected_workers_blocks_new_machines(
+    situation: dict[str, Any], taint: str, is_certain: bool
+) -> None:
+    [exemption] = predict_with_disconnected_worker(situation, taint)
+
+    assert exemption.scopes == (("pods", "network"),)
+    assert exemption.is_required == is_certain
+
+
+def test_a_webhook_on_disconnected_workers_does_not_block_a_reused_node() -> None:
+    assert predict_with_disconnected_worker(OLD_NAME) == []
+
+
 @pytest.mark.parametrize(("skipped", "expected"), [("policy", []), ("default", ["policy", "monitoring"])])
 def test_two_webhooks_are_relaxed_only_if_each_blocks_the_other(skipped: str, expected: list[str]) -> None:
     second = webhook_configuration(
