@@ -12,6 +12,7 @@ import pytest
 from builders.planning import PlanningHarness
 from builders.recovery import NODES, RecoveryHarness
 from etcd_dr.cli.output import Screen, draw
+from etcd_dr.cli.recovery.platform import RecoveryCli
 from etcd_dr.cli.recovery.result_pages import outcome_page
 from etcd_dr.domain.objects.relaxed_webhooks import RelaxedConfiguration
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
@@ -359,6 +360,17 @@ def test_wait_and_failure_name_what_is_missing(recovery: RecoveryHarness) -> Non
 
     assert "waiting for kube-controller-manager to create" in reasons[0]
     assert "etcd has been verified and is serving requests, but Kubernetes has not been verified" in error.next_step
+
+
+@pytest.mark.parametrize("creates_cluster", [True, False])
+def test_failure_warns_against_an_abort_only_if_it_discards_writes(recovery: RecoveryHarness, creates_cluster: bool):
+    recovery.kubernetes.runs_pods = False
+
+    error = recovery.run_expecting_failure(recovery.rebuild_plan() if creates_cluster else recovery.join_plan())
+
+    assert error.next_step.count("has been verified") == 1
+    assert ("Aborting now discards all writes" in error.next_step) == creates_cluster
+    assert ("loses all writes" in RecoveryCli.for_platform("kubeadm").describe_abort(recovery.plan)) == creates_cluster
 
 
 @pytest.mark.parametrize(("failing_call", "was_served"), [("place_data", False), ("lift_fence", True)])

@@ -67,6 +67,11 @@ class RecoveryCli(PlatformInterface):
 
     def describe_abort(self, plan: Plan) -> str:
         """Return the warning that precedes the confirmation of an abort."""
+        if not plan.method.chooses_data:
+            return (
+                f"aborting recovery {plan.recovery_id} undoes its steps. The cluster keeps its data, but the problem "
+                "that the recovery has fixed can return, including a loss of quorum"
+            )
         return (
             f"aborting recovery {plan.recovery_id} moves the old data back into place. The cluster loses all writes "
             "made since the recovery started. Those writes are not deleted from disk, because the current data "

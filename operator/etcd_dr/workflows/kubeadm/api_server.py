@@ -23,7 +23,7 @@ _DROPPED_PACKETS_TIMEOUT_SECONDS = 20.0
 _UNREACHABLE_WEBHOOK = re.compile(r'failed calling webhook "([^"]+)"')
 _RBAC_DENIAL = re.compile(r'forbidden: User "([^"]+)" cannot (.+)')
 NO_API_ACCESS = "the node has no kube-apiserver or no admin kubeconfig"
-_ETCD_IS_HEALTHY_HINT = "The problem is not in etcd, which has been verified and is serving requests."
+_ETCD_IS_HEALTHY_HINT = "The problem is not in etcd."
 ResultT = TypeVar("ResultT")
 
 

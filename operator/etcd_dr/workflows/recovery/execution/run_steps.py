@@ -237,13 +237,15 @@ def _resume_or_abort_hint(execution: RecoveryExecution, *, undo: bool) -> str:
     if undo:
         return hint("To continue the abort, run:", abort_command)
     resume_hint = hint("To resume the recovery, run:", ShellCommand(f"etcd-dr recover resume {execution.recovery_id}"))
-    if _is_verified(execution):
-        return hint(
-            f"etcd has been verified and is serving requests{_describe_kubernetes(execution)}. The remaining steps do "
-            "not affect its data.",
-            resume_hint,
-            "Aborting now discards all writes made since the cluster was recovered. To abort anyway, run:",
-            abort_command,
-        )
     state = "The recovery has not stopped etcd or replaced any data." if is_preparing(execution) else ""
-    return hint(state, resume_hint, "To abort the recovery, run:", abort_command)
+    abort_advice = "To abort the recovery, run:"
+    if _is_verified(execution):
+        state = (
+            f"etcd has been verified and is serving requests{_describe_kubernetes(execution)}. The remaining steps do "
+            "not affect its data."
+        )
+        if execution.plan.method.chooses_data:
+            abort_advice = (
+                "Aborting now discards all writes made since the cluster was recovered. To abort anyway, run:"
+            )
+    return hint(state, resume_hint, abort_advice, abort_command)
