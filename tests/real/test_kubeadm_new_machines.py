@@ -133,6 +133,22 @@ def test_resumes_after_being_killed_at_each_step(make_site: Callable[..., Produc
     site.assert_same_cluster(SAME_NAMES)
 
 
+def boot_with_a_joined_machine_as_leader(site: ProductionSite) -> None:
+    """Let a machine without the pod network win the election of kube-controller-manager, as it can by chance."""
+    manifest = site.cluster.machines["cp1"].disk / "etc/kubernetes/manifests/kube-controller-manager.yaml"
+    body = manifest.read_bytes()
+    manifest.unlink()
+    for machine in site.machines:
+        machine.boot()
+
+    def has_new_leader() -> bool:
+        lease = site.get_json("-n", "kube-system", "lease", "kube-controller-manager")
+        return lease.get("spec", {}).get("holderIdentity", "").startswith(("cp2_", "cp3_"))
+
+    wait_for("a leader on a joined machine", has_new_leader, seconds=300, every=2)
+    manifest.write_bytes(body)
+
+
 @pytest.mark.suite("reprovision-faults")
 def test_resumes_on_another_machine_after_the_new_machines_lose_power(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(ProductionSite, 3)
@@ -141,8 +157,7 @@ def test_resumes_on_another_machine_after_the_new_machines_lose_power(make_site:
     assert run_until_killed(user, f"restore {flags}", at="kubeadm-join").status == KILLED
     for machine in site.machines:
         machine.power_off()
-    for machine in site.machines:
-        machine.boot()
+    boot_with_a_joined_machine_as_leader(site)
     user.succeed("rm -r .local/state/etcd-dr")
 
     output = succeed(user, "recover resume --force-unlock")

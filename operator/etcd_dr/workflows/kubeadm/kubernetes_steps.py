@@ -8,6 +8,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -17,6 +18,7 @@ from etcd_dr.domain.kubeadm.steps import (
     AwaitApiServer,
     AwaitNodes,
     CheckMachines,
+    JoinControlPlane,
     RestartKubelet,
     StartFirstApiServer,
     VerifyKubernetes,
@@ -26,7 +28,7 @@ from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.recovery.plan import API_SERVER
 from etcd_dr.errors import KubernetesError, NodeError, NodeFault
 from etcd_dr.ports.kubernetes import ApiServer
-from etcd_dr.workflows.kubeadm.access import read_waiting_kubelets
+from etcd_dr.workflows.kubeadm.access import kubeadm_node, read_waiting_kubelets
 from etcd_dr.workflows.kubeadm.api_server import (
     NO_API_ACCESS,
     ApiServerInaccessible,
@@ -41,6 +43,7 @@ from etcd_dr.workflows.recovery.steps.restored_keys import read_restored_revisio
 
 _LEADER_ELECTED_COMPONENTS = ("kube-controller-manager", "kube-scheduler")
 _FAILED_POD_PAUSE_SECONDS = 5.0
+_USUAL_NETWORK_START_SECONDS = 60.0
 _ADMISSION_SECONDS = 35.0  # Longer than any webhook's timeout, so that the error names the webhook.
 _KUBELET_FAST_RETRY_SECONDS = 8.0
 """The period during which a newly started kubelet tries to reach the API server every few seconds.
@@ -162,10 +165,16 @@ def await_nodes(step: AwaitNodes, execution: RecoveryExecution) -> StepFacts:
     """
     restored_revision = read_restored_revision(execution)
     limits = execution.limits
+    clock = execution.context.clock
+    restart_at = clock.monotonic() + _USUAL_NETWORK_START_SECONDS
 
     def check(server: ApiServer, hosts: Mapping[str, str]) -> None:
+        nonlocal restart_at
         pods = server.api_server_pods(deadline=limits.call_deadline)
         if problems := control_plane_problems(pods, hosts, since=restored_revision):
+            if clock.monotonic() >= restart_at:
+                restart_at = math.inf
+                _restart_joined_controller_managers(execution)
             raise ConditionNotMet("; ".join(problems))
 
     def list_silent_nodes(server: ApiServer) -> StepFacts:
@@ -197,6 +206,18 @@ def await_nodes(step: AwaitNodes, execution: RecoveryExecution) -> StepFacts:
         return facts
 
     return _query_any_api_server(step, execution, query)
+
+
+def _restart_joined_controller_managers(execution: RecoveryExecution) -> None:
+    """Pass the leadership of kube-controller-manager to a node that has the pod network.
+
+    The leader uses its own node's API server. On a node that has just joined, that server cannot reach admission
+    webhooks, so it may reject the pod that would connect the node to the pod network.
+    """
+    for step in execution.plan.steps:
+        if isinstance(step, JoinControlPlane):
+            with suppress(NodeError):  # The wait reports a node that stays down.
+                kubeadm_node(execution, step.node).restart_controller_manager(deadline=execution.limits.node_deadline)
 
 
 def _check_operator(poller: ApiServerPoller) -> StepFacts:

@@ -70,6 +70,11 @@ def describe_nodes(
     if reused is not None and reused.identifies_machine:
         facts["first_node_key"] = f"{records.key_prefix}{NODE_KEY.decode()}{reused.name}"
         facts["first_node_marks"] = NodeMarks.inherited_from(reused).model_dump_json()
+    if has_new_ca:
+        namespaces = sorted({"kube-system", *(stored.namespace for stored in records.of_kind("DaemonSet"))})
+        facts["old_ca_keys"] = "\n".join(
+            f"{records.key_prefix}/configmaps/{name}/kube-root-ca.crt" for name in namespaces
+        )
     return facts
 
 

@@ -97,9 +97,10 @@ def start_kubelet(step: StartKubelet, execution: RecoveryExecution) -> StepFacts
 
 
 def init_control_plane(step: InitControlPlane, execution: RecoveryExecution) -> StepFacts:
-    if key := checked_facts(execution).get("first_node_key"):
-        # The kubelet would take over this Node, with the old machine's identity, as soon as the API server starts.
-        delete_restored_keys([str(key)], client_url(planned_setup(execution).machine(step.node).address), execution)
+    # As soon as the API server starts, the kubelet would take over the Node with the old machine's identity, and start
+    # kube-proxy and the pod network with the old CA, which they never reload. Kubernetes creates these objects again.
+    if keys := [*checked_list(execution, "first_node_key"), *checked_list(execution, "old_ca_keys")]:
+        delete_restored_keys(keys, client_url(planned_setup(execution).machine(step.node).address), execution)
     flags = (f"--config={CONFIG_FILE}", f"--skip-phases={_SKIPPED_INIT_PHASES}", "--skip-token-print")
     run_kubeadm(execution, step.node, "init", *flags)
     return {}
