@@ -558,6 +558,9 @@ class FakeKubeletNode(FakeFencingNode):
 
         return self._call("restart_kubelet", deadline, restart)
 
+    def restart_controller_manager(self, *, deadline: float) -> None:
+        self._call("restart_controller_manager", deadline, lambda: None)
+
     def set_kubelet_running(self, *, is_running: bool, deadline: float) -> None:
         self._call("set_kubelet_running", deadline, lambda: setattr(self, "is_kubelet_running", is_running))
 

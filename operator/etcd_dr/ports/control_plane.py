@@ -305,6 +305,9 @@ class KubeletNode(FencingNode, Protocol):
         were removed. Returns False without a restart if the kubelet is not installed or was stopped manually.
         """
 
+    def restart_controller_manager(self, *, deadline: float) -> None:
+        """Stop the container of kube-controller-manager, which the kubelet then starts again."""
+
     def set_kubelet_running(self, *, is_running: bool, deadline: float) -> None:
         """Start or stop the kubelet. Containers keep running."""
 

@@ -61,9 +61,6 @@ class KubeadmNode(KubeletNode, Protocol):
     def enable_unit(self, name: str, *, deadline: float) -> None:
         """Make systemd start a unit at boot."""
 
-    def restart_controller_manager(self, *, deadline: float) -> None:
-        """Stop the container of kube-controller-manager, which the kubelet then starts again."""
-
     def probe_endpoint(self, host: str, port: int, *, deadline: float) -> EndpointProbe: ...
 
     def query_kms_plugin(

@@ -211,6 +211,9 @@ class KubernetesNode(FencingShellNode[KubernetesService], ShellKubeadmNode[Kuber
     def restart_kubelet(self, *, deadline: float) -> bool:
         return self._open_service(deadline).kubelet.restart()
 
+    def restart_controller_manager(self, *, deadline: float) -> None:
+        self._open_service(deadline).pods.session.output(static_pod_scripts.STOP_CONTAINERS, "kube-controller-manager")
+
     def set_kubelet_running(self, *, is_running: bool, deadline: float) -> None:
         self._open_service(deadline).kubelet.set_running(is_running=is_running)
 

@@ -9,7 +9,6 @@ import posixpath
 from collections.abc import Collection, Mapping, Sequence
 
 from etcd_dr.adapters.kubeadm.file_archive import pack_files, unpack_files
-from etcd_dr.adapters.kubeadm.static_pod_scripts import STOP_CONTAINERS
 from etcd_dr.adapters.nodes.inspection import parse_version_output
 from etcd_dr.adapters.nodes.node import ServiceT, ShellNode
 from etcd_dr.adapters.nodes.scripts import EXIT_CONFLICT, EXIT_NOT_FOUND
@@ -189,9 +188,6 @@ class ShellKubeadmNode(ShellNode[ServiceT]):
 
     def enable_unit(self, name: str, *, deadline: float) -> None:
         NodeSession.start(self._shell, deadline=deadline).output(_ENABLE_UNIT, name)
-
-    def restart_controller_manager(self, *, deadline: float) -> None:
-        NodeSession.start(self._shell, deadline=deadline).output(STOP_CONTAINERS, "kube-controller-manager")
 
     def probe_endpoint(self, host: str, port: int, *, deadline: float) -> EndpointProbe:
         output = self._shell.run(_PROBE_ENDPOINT, host, str(port), deadline=deadline).output.decode(errors="replace")

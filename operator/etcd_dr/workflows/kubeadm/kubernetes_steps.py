@@ -28,7 +28,7 @@ from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.recovery.plan import API_SERVER
 from etcd_dr.errors import KubernetesError, NodeError, NodeFault
 from etcd_dr.ports.kubernetes import ApiServer
-from etcd_dr.workflows.kubeadm.access import kubeadm_node, read_waiting_kubelets
+from etcd_dr.workflows.kubeadm.access import read_waiting_kubelets
 from etcd_dr.workflows.kubeadm.api_server import (
     NO_API_ACCESS,
     ApiServerInaccessible,
@@ -217,7 +217,7 @@ def _restart_joined_controller_managers(execution: RecoveryExecution) -> None:
     for step in execution.plan.steps:
         if isinstance(step, JoinControlPlane):
             with suppress(NodeError):  # The wait reports a node that stays down.
-                kubeadm_node(execution, step.node).restart_controller_manager(deadline=execution.limits.node_deadline)
+                execution.kubelet_node(step.node).restart_controller_manager(deadline=execution.limits.node_deadline)
 
 
 def _check_operator(poller: ApiServerPoller) -> StepFacts:
