@@ -57,8 +57,15 @@ class Node:
         self.cluster.kubectl("apply", "--request-timeout=10s", "-f", "-", stdin=json.dumps(document))
 
     def read_word(self) -> str:
-        self.cluster.wait_for_api("cp1")
-        return self.cluster.get_json("configmap", "word")["data"]["word"]
+        """Retry the read, because it can time out after a kubelet restart although /readyz has passed."""
+        found: dict = {}
+
+        def is_found() -> bool:
+            found.update(self.cluster.get_json("configmap", "word"))
+            return bool(found)
+
+        wait_for("the ConfigMap", is_found, seconds=300, every=1)
+        return found["data"]["word"]
 
     def succeed(self, script: str) -> str:
         return self._root.succeed(self._with_setup(script)).stdout
@@ -180,6 +187,8 @@ def test_abort_reverts_the_fixes(node: Node, is_etcd_running: bool) -> None:
     assert aborted.returncode == 0, aborted.stderr
     assert node.succeed("ls /etc/kubernetes/manifests") == manifests
     assert node.succeed("systemctl is-active kubelet || :").strip() == ("active" if is_etcd_running else "inactive")
-    node.succeed("rm /etc/kubernetes/manifests/etcd.yaml.bak; systemctl restart kubelet; serves")
+    if not is_etcd_running:
+        assert node.succeed("etcd_container") == ""
+    node.succeed("rm /etc/kubernetes/manifests/etcd.yaml.bak; wake_kubelet; serves")
     assert node.read_word() == "newer"
     node.undo(Spoiler("nothing"))
