@@ -58,6 +58,7 @@ class Node:
 
     def read_word(self) -> str:
         """Retry the read, because it can time out after a kubelet restart although /readyz has passed."""
+        self.cluster.wait_for_api("cp1")
         found: dict = {}
 
         def is_found() -> bool:
@@ -189,6 +190,7 @@ def test_abort_reverts_the_fixes(node: Node, is_etcd_running: bool) -> None:
     assert node.succeed("systemctl is-active kubelet || :").strip() == ("active" if is_etcd_running else "inactive")
     if not is_etcd_running:
         assert node.succeed("etcd_container") == ""
-    node.succeed("rm /etc/kubernetes/manifests/etcd.yaml.bak; wake_kubelet; serves")
+    restart = "systemctl restart kubelet" if is_etcd_running else "wake_kubelet"
+    node.succeed(f"rm /etc/kubernetes/manifests/etcd.yaml.bak; {restart}; serves")
     assert node.read_word() == "newer"
     node.undo(Spoiler("nothing"))
