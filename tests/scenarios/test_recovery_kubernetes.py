@@ -145,6 +145,7 @@ def test_waits_for_every_recovered_node(
 
     assert "await-nodes" in error.message
     assert problem in error.message
+    assert "etcd-dr doctor --node cp2" in error.next_step  # The API server of cp1 reported the problem.
 
 
 def test_reports_a_node_without_an_admin_kubeconfig_as_not_checked(recovery: RecoveryHarness) -> None:

@@ -56,23 +56,23 @@ def match_api_server_pods(pods: Iterable[ApiServerPod], hosts: Mapping[str, str]
     return matches | dict(zip(unmatched, unidentified, strict=False))
 
 
-def control_plane_problems(pods: Iterable[ApiServerPod], hosts: Mapping[str, str], *, since: int) -> list[str]:
-    """Describe the machines in `hosts` that are not ready or are missing from the `kubernetes` Service.
+def control_plane_problems(pods: Iterable[ApiServerPod], hosts: Mapping[str, str], *, since: int) -> dict[str, str]:
+    """Return the problem of each machine in `hosts` that is not ready or is missing from the `kubernetes` Service.
 
     A node is ready only if its kubelet sent a heartbeat after revision `since`.
     """
     matches = match_api_server_pods(pods, hosts)
-    problems = []
+    problems = {}
     for name, host in hosts.items():
         pod = matches.get(name)
         if pod is None:
-            problems.append(f"the kubelet on {name} has not registered a kube-apiserver pod for {host}")
+            problems[name] = f"the kubelet on {name} has not registered a kube-apiserver pod for {host}"
             continue
         node = name if pod.node == name else f"{name} (Node {pod.node})"
         if not pod.is_node_ready or pod.heartbeat_revision <= since:
-            problems.append(f"node {node} is not ready")
+            problems[name] = f"node {node} is not ready"
         elif not pod.is_endpoint:
-            problems.append(f"node {node} is not an endpoint of the kubernetes Service")
+            problems[name] = f"node {node} is not an endpoint of the kubernetes Service"
     return problems
 
 

@@ -31,6 +31,14 @@ class ApiServerInaccessible(Exception):
     """A kube-apiserver cannot be accessed from this machine."""
 
 
+class NodeNotReady(ConditionNotMet):
+    """An unmet condition of `node`, which can differ from the node whose API server is polled."""
+
+    def __init__(self, message: str, node: str) -> None:
+        super().__init__(message)
+        self.node = node
+
+
 @dataclass(frozen=True, slots=True)
 class ApiServerPoller:
     """Polls a node's kube-apiserver until a check passes or the monotonic deadline `expires_at` is reached.
@@ -57,13 +65,16 @@ class ApiServerPoller:
         clock = self.execution.context.clock
         started_at = clock.monotonic()
 
-        is_server_failing = checks_server
+        is_server_failing, failing_node = checks_server, self.node
 
         def attempt() -> ResultT:
-            nonlocal is_server_failing
-            is_server_failing = checks_server
+            nonlocal is_server_failing, failing_node
+            is_server_failing, failing_node = checks_server, self.node
             try:
                 return check(self.server)
+            except NodeNotReady as error:
+                failing_node = error.node
+                raise
             except KubernetesError as error:
                 is_server_failing = True
                 reason = error.context.get("reason") if isinstance(error, ApiUnreachable) else None
@@ -77,13 +88,13 @@ class ApiServerPoller:
                         f"{self.node}: the API server rejected the node's admin kubeconfig ({renew})"
                     ) from error
                 if reason == "certificate":
-                    raise self._node_fault(error.message, quotes_log=False) from error
+                    raise self._node_fault(self.node, error.message, quotes_log=False) from error
                 raise ConditionNotMet(self._describe_failure(error)) from error
 
         try:
             return self.execution.retry(attempt, seconds=max(0.0, self.expires_at - started_at))
         except MemberTimeout as error:
-            raise self._node_fault(error.message, quotes_log=is_server_failing) from error
+            raise self._node_fault(failing_node, error.message, quotes_log=is_server_failing) from error
 
     def _describe_failure(self, error: KubernetesError) -> str:
         if isinstance(error, ApiUnreachable) and "status" not in error.context:
@@ -92,19 +103,19 @@ class ApiServerPoller:
             return f"{API_SERVER} on {self.node} has not granted {denial[1]} the permission to {denial[2]}"
         return error.message
 
-    def _node_fault(self, message: str, *, quotes_log: bool) -> NodeFault:
-        node = self.execution.kubelet_node(self.node)
+    def _node_fault(self, node: str, message: str, *, quotes_log: bool) -> NodeFault:
+        kubelet = self.execution.kubelet_node(node)
         try:
-            log = node.writer_log(API_SERVER, deadline=self.execution.limits.node_deadline)
+            log = kubelet.writer_log(API_SERVER, deadline=self.execution.limits.node_deadline)
         except NodeError:
             log = ()
         webhook_hint = check_webhooks(self).get("closed_webhooks") if "webhook" in message else None
         if not webhook_hint and (match := _UNREACHABLE_WEBHOOK.search(message)):
             webhook_hint = self._unreachable_webhook_hint(match[1])
-        advice = webhook_hint or hint("Diagnose the node:", ShellCommand(f"etcd-dr doctor --node {self.node}"))
+        advice = webhook_hint or hint("Diagnose the node:", ShellCommand(f"etcd-dr doctor --node {node}"))
         return NodeFault(
             message,
-            subject=self.node,
+            subject=node,
             next_step=hint(_ETCD_IS_HEALTHY_HINT, str(advice), quote_explaining_lines(log) if quotes_log else ""),
             context={"log": "\n".join(log[-8:])},
         )

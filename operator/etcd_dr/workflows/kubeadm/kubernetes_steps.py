@@ -33,6 +33,7 @@ from etcd_dr.workflows.kubeadm.api_server import (
     NO_API_ACCESS,
     ApiServerInaccessible,
     ApiServerPoller,
+    NodeNotReady,
     check_webhooks,
     open_api_server,
 )
@@ -175,7 +176,7 @@ def await_nodes(step: AwaitNodes, execution: RecoveryExecution) -> StepFacts:
             if clock.monotonic() >= restart_at:
                 restart_at = math.inf
                 _restart_joined_controller_managers(execution)
-            raise ConditionNotMet("; ".join(problems))
+            raise NodeNotReady("; ".join(problems.values()), node=next(iter(problems)))
 
     def list_silent_nodes(server: ApiServer) -> StepFacts:
         unresponsive = server.unresponsive_nodes(since=restored_revision, deadline=limits.call_deadline)

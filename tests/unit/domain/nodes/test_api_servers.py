@@ -62,5 +62,7 @@ def test_matches_machines_to_pods_in_any_order(
 def test_problem_has_both_names_of_a_node_without_a_heartbeat_after_the_restore() -> None:
     pods = [pod("ip-10-0-0-1", "10.0.0.1", heartbeat=100)]
 
-    assert control_plane_problems(pods, {"cp1": "10.0.0.1"}, since=99) == []
-    assert control_plane_problems(pods, {"cp1": "10.0.0.1"}, since=100) == ["node cp1 (Node ip-10-0-0-1) is not ready"]
+    assert control_plane_problems(pods, {"cp1": "10.0.0.1"}, since=99) == {}
+    assert control_plane_problems(pods, {"cp1": "10.0.0.1"}, since=100) == {
+        "cp1": "node cp1 (Node ip-10-0-0-1) is not ready"
+    }
