@@ -248,8 +248,8 @@ still_running() {{
     shift 3
   done
 }}
-moment=$1 grace=$2 is_late= calm_from= names= place=0
-if [ "$moment" = 0 ]; then is_late=1; fi
+kubelet_wait=$1 grace=$2 is_late= calm_from= names= place=0
+if [ "$kubelet_wait" = 0 ]; then is_late=1; fi
 shift 2
 for word in "$@"; do
   if [ $((place % 3)) = 0 ]; then names=${{names:+$names|}}$word; fi
@@ -272,7 +272,7 @@ while :; do
       seconds_left
       if [ "$grace" != 0 ]; then calm_from=$left; fi
     fi
-    if [ $((begun - left)) -ge "$moment" ]; then is_late=1; fi
+    if [ $((begun - left)) -ge "$kubelet_wait" ]; then is_late=1; fi
   fi
   pause 0.1
 done
