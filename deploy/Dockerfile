@@ -39,7 +39,7 @@ RUN command -v strip >/dev/null || { apt-get update -q && apt-get install -qy --
 COPY pyproject.toml README.md LICENSE /src/
 COPY operator /src/operator
 COPY docs /src/docs
-COPY deploy/image/python-tree.sh deploy/image/left-out.txt deploy/image/*.lock /src/deploy/image/
+COPY deploy/image/python-tree.sh deploy/image/install-locked.sh deploy/image/left-out.txt deploy/image/*.lock /src/deploy/image/
 RUN sh /src/deploy/image/python-tree.sh /opt/etcd-dr
 
 FROM ${RUNTIME}

@@ -15,6 +15,8 @@ from .process import ToolError, run
 
 # The oldest suite requires the oldest C library, so its programs run on all current systems. It has etcd 3.4.
 PROGRAM_SUITE = "bookworm"
+# The etcd release of each suite. Only sid moves to other releases, whereas the stable suites receive Debian's fixes.
+ETCD_VERSIONS = {"bookworm": "3.4.23", "trixie": "3.5.16", "sid": "3.5.30"}
 # Maps each program in bin/ to its Debian package.
 PROGRAMS = {
     "age": "age",
@@ -78,8 +80,10 @@ def find_mirror() -> str:
 
 
 def fetch_etcd(install_dir: InstallDirectory, suite: str) -> Path:
+    """Install the suite's etcd. Raises ToolError if the suite has moved to another release."""
+    packages = [f"{name}={ETCD_VERSIONS[suite]}-*" for name in ("etcd-server", "etcd-client")]
     with install_dir.staging_directory() as scratch:
-        unpacked = _download(scratch, suite=suite, packages=["etcd-server", "etcd-client"])
+        unpacked = _download(scratch, suite=suite, packages=packages)
         return install_dir.put_etcd(f"debian-{suite}", unpacked / "usr/bin")
 
 

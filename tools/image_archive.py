@@ -166,7 +166,7 @@ def _cache(environ: Mapping[str, str]) -> InstallDirectory:
 
 def _layers_name() -> str:
     inputs = [Path(module.__file__ or "") for module in (archive, relocatable_python)] + [Path(__file__)]
-    inputs += [_IMAGE / name for name in ("python-tree.sh", "left-out.txt", "requirements.lock")]
+    inputs += [_IMAGE / name for name in ("python-tree.sh", "install-locked.sh", "left-out.txt", "requirements.lock")]
     digest = hashlib.sha256(b"".join(path.read_bytes() for path in inputs) + sys.version.encode()).hexdigest()
     return f"parts-{digest[:12]}"
 

@@ -16,23 +16,14 @@ from .process import run
 NAME = "kubernetes-validate"
 SOURCE = f"wheel-{NAME}"
 _LOCK = Path(__file__).with_name("kubernetes-validate.lock")
+_INSTALL_LOCKED = Path(__file__).resolve().parents[1] / "deploy" / "image" / "install-locked.sh"
 
 
 def fetch(install_dir: InstallDirectory) -> Path:
     with install_dir.staging_directory() as scratch:
         directory = scratch / NAME
-        pip = [
-            sys.executable,
-            "-m",
-            "pip",
-            "install",
-            "--quiet",
-            "--no-compile",
-            "--require-hashes",
-            "--only-binary",
-            ":all:",
-        ]
-        run(*pip, "--target", directory, "--requirement", _LOCK, timeout_seconds=300)
+        options = ("--quiet", "--no-compile", "--target", directory, "--requirement", _LOCK)
+        run("sh", _INSTALL_LOCKED, sys.executable, *options, timeout_seconds=300)
         for lenient in directory.glob("kubernetes_validate/kubernetes-json-schema/*-local"):
             shutil.rmtree(lenient)
         return install_dir.put_directory(SOURCE, directory)

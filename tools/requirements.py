@@ -55,10 +55,10 @@ def catalog() -> dict[str, Requirement]:
 def _etcd_versions() -> list[Requirement]:
     sources = {
         _RELEASE: partial(_fetch_etcd_release, ETCD),
-        # sid has the more recent release, but may stop providing a suitable one at any time.
         "Debian sid": partial(debian_suites.fetch_etcd, suite="sid"),
+        # Builds the same release after sid has moved to another one.
+        "Go": partial(go_modules.fetch_etcd, version=debian_suites.ETCD_VERSIONS["sid"]),
         "Debian trixie": partial(debian_suites.fetch_etcd, suite="trixie"),
-        "Go": partial(go_modules.fetch_etcd, version=ETCD.version),
     }  # conda-forge has only etcd 3.4.16 and older.
     remedy = (
         "Download etcd 3.5.10 or later from https://github.com/etcd-io/etcd/releases, and add the directory that "

@@ -30,9 +30,8 @@ echo "make: installing $total packages from $lock (about 1 minute on the first r
 # status is passed through the pipe as the final line.
 {
   status=0
-  # The lock is complete. Without --no-deps, pip 23.2 treats a dependency with an extra as unpinned.
-  PYTHONUNBUFFERED=1 "$venv/bin/python" -m pip install --disable-pip-version-check --progress-bar off --require-hashes \
-    --no-deps --requirement "$lock" ${build_lock:+--requirement "$build_lock"} || status=$?
+  PYTHONUNBUFFERED=1 sh "$(dirname "$0")/../deploy/image/install-locked.sh" "$venv/bin/python" --progress-bar off \
+    --requirement "$lock" ${build_lock:+--requirement "$build_lock"} || status=$?
   echo "status $status"
 } | {
   count=0

@@ -17,12 +17,13 @@ scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 "${PYTHON:-python3}" -m venv "$scratch/build"
 pip() { "$scratch/build/bin/python" -m pip --quiet --disable-pip-version-check --no-input "$@"; }
+install_locked() { sh "$script_dir/install-locked.sh" "$scratch/build/bin/python" "$@" --quiet; }
 
-pip install --require-hashes --only-binary :all: --requirement "$script_dir/build.lock"
+install_locked --requirement "$script_dir/build.lock"
 pip wheel --no-deps --no-build-isolation --wheel-dir "$scratch/wheel" "$script_dir/../.."
 
 "${PYTHON:-python3}" -m venv --without-pip "$tree"
-pip --python "$tree/bin/python" install --no-compile --require-hashes --only-binary :all: --requirement "$script_dir/requirements.lock"
+install_locked --python "$tree/bin/python" --no-compile --requirement "$script_dir/requirements.lock"
 # Install by name, because installing by path would record the temporary directory in the metadata.
 pip --python "$tree/bin/python" install --no-compile --no-deps --no-index --find-links "$scratch/wheel" etcd-dr
 

@@ -42,6 +42,14 @@ def test_image_pins_the_tested_library_versions_without_test_tools() -> None:
         assert all("--hash=sha256:" in block for block in re.split(r"\n(?=[a-z0-9])", lock.read_text().strip()))
 
 
+def test_one_script_installs_all_lock_files() -> None:
+    """An installation with its own pip options can break when a new version of a dependency is published."""
+    scripts = [path for directory in ("deploy", "tools") for path in (PROJECT / directory).rglob("*.[ps][yh]")]
+
+    assert [path.name for path in scripts if "--require-hashes" in path.read_text()] == ["install-locked.sh"]
+    assert "install-locked.sh" in DOCKERFILE.read_text()
+
+
 def test_excluded_modules_exist_and_etcd_dr_cannot_import_them(monkeypatch: pytest.MonkeyPatch) -> None:
     """This test fails if a library upgrade moves an excluded module."""
     site = Path(pytest.__file__).parents[1]
