@@ -81,24 +81,13 @@ class TalosHarness(FakeEnvironment):
         return self.fleet.open(ADDRESSES[name])
 
     def set_secrets(self, *, replaced: tuple[str, ...]) -> None:
-        self.fleet.cluster_id = int(_authority("Talos CA", "Talos CA" in replaced).key.fingerprint[:16], 16)
+        self.fleet.cluster_id = talos_ca_id(is_foreign="Talos CA" in replaced)
         for address in self.fleet.nodes():
             self.fleet[address].publish(talos.MACHINE_CONFIG, "v1alpha1", machine_config(*replaced))
 
     @property
     def ports(self) -> FakeToolset:
-        return FakeToolset(
-            context=self.context,
-            store=self.store,
-            encoder=self.encoder,
-            decoder=self.decoder,
-            connector=FakeTalosConnector(self.fleet),
-            fleet=self.fleet,
-            scratch=MemoryScratch(limit_bytes=1 << 28),
-            files=AtomicFileSink(),
-            control_plane_files=ControlPlaneFileRequest([MachineConfigs(self.fleet)]),
-            key_files=KeyFiles(read_keys, None),
-        )
+        return talos_toolset(self, self.fleet)
 
     def assess(self, options: PlanOptions = DEFAULT_OPTIONS) -> PlanningResult:
         ports = AssessPorts(
@@ -144,6 +133,25 @@ class TalosHarness(FakeEnvironment):
         node.serve(ids[name], self._members, leader_id=running[0] if has_leader else 0)
         index = machine.log.revision
         node.status = replace(node.status, raft_term=3, raft_index=index, raft_applied_index=index)
+
+
+def talos_toolset(environment: FakeEnvironment, fleet: FakeFleet) -> FakeToolset:
+    return FakeToolset(
+        context=environment.context,
+        store=environment.store,
+        encoder=environment.encoder,
+        decoder=environment.decoder,
+        connector=FakeTalosConnector(fleet),
+        fleet=fleet,
+        scratch=MemoryScratch(limit_bytes=1 << 28),
+        files=AtomicFileSink(),
+        control_plane_files=ControlPlaneFileRequest([MachineConfigs(fleet)]),
+        key_files=KeyFiles(read_keys, None),
+    )
+
+
+def talos_ca_id(*, is_foreign: bool = False) -> int:
+    return int(_authority("Talos CA", is_foreign).key.fingerprint[:16], 16)
 
 
 def member_entry(name: str, member_id: int, *, is_learner: bool = False) -> Member:
