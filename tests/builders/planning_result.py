@@ -13,7 +13,10 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.recovery.assessment import MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.execution.assumptions import AssumptionCheck
+from etcd_dr.domain.recovery.execution.journal import JournalProgress
+from etcd_dr.domain.recovery.execution.position import RecoveryPosition
+from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.reporting.report import unrecovered_members
 from etcd_dr.domain.recovery.steps import PlanStep
 from etcd_dr.errors import NothingPossible, UsageError
@@ -164,6 +167,12 @@ def phase(step_type: type[PlanStep], *targets: str) -> Phase:
 def concurrently(first: Phase, second: Phase) -> Phase:
     """Return a single phase that has the steps of both arguments."""
     return first + second
+
+
+def changes_before_start(plan: Plan, current: PlanFacts) -> tuple[str, ...]:
+    """Return the reasons why the executor would not start the plan."""
+    check = AssumptionCheck(RecoveryPosition(plan, JournalProgress.of(())), current)
+    return check.describe_changes() + check.describe_unknowns()
 
 
 def suggested_commands(error: NothingPossible) -> list[str]:

@@ -240,6 +240,7 @@ class RecoveryHarness(FakeEnvironment):
             self._member(node, member)
             for node, member in zip(self.control_plane.nodes, self.cluster.members, strict=True)
         )
+        revisions = (node.data.revision or 0 for node in self.control_plane.nodes if node.data is not None)
         return Assessment(
             cluster="prod",
             assessed_at=self.clock.now(),
@@ -250,7 +251,7 @@ class RecoveryHarness(FakeEnvironment):
             data_conflict=self.data_conflict,
             reason="set by the test",
             etcd_version="3.5.30",
-            highest_observed_revision=self.database.revision + self.revisions_ahead_of_database,
+            highest_observed_revision=max([self.database.revision + self.revisions_ahead_of_database, *revisions]),
         )
 
     def _member(self, node: FakeNode, member: FakeMember) -> MemberAssessment:

@@ -9,7 +9,7 @@ import pytest
 from builders.recovery import RecoveryHarness, after_step
 from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.execution.journal import RecoveryState
-from etcd_dr.errors import NodeUnreachable, PlanStale
+from etcd_dr.errors import NodeUnreachable, StepFailed
 
 FAR_AHEAD = 50_000_000
 
@@ -94,23 +94,21 @@ def test_late_resume_prepares_the_data_of_every_member_again(serving, resume):
     assert min(member.revision for member in serving.cluster.members) > FAR_AHEAD
 
 
-def test_data_is_not_replaced_if_the_old_cluster_has_passed_its_revision(serving):
-    error = serving.run_expecting_failure(on_entry=after_step("stage-data", lambda: advance_to(serving, FAR_AHEAD)))
+@pytest.mark.parametrize("step", ["stage-data", "fence-writers"])
+def test_data_is_built_again_if_the_old_cluster_has_passed_its_revision(serving, step):
+    outcome = serving.run(on_entry=after_step(step, lambda: advance_to(serving, FAR_AHEAD)))
 
-    assert isinstance(error.__cause__, PlanStale)
-    assert "set_data_aside" not in serving.node_calls
-    serving.abort()
-    assert not any(node.staged for node in serving.control_plane.nodes)
+    assert serving.is_recovered()
+    assert outcome.report.verification["revision"] > FAR_AHEAD
+    assert outcome.report.verification["is_as_predicted"]
 
 
-def test_cluster_that_regains_quorum_during_the_upload_is_not_stopped(recovery):
-    recovery.keep_old_data()
+def test_resume_stages_the_data_again_if_it_was_deleted(recovery):
+    recovery.run_until_node_fails("place_data")
+    recovery.control_plane.node("cp2").staged.clear()
+    with pytest.raises(StepFailed):
+        recovery.resume()
 
-    def repair_manually():
-        recovery.start_members()
-        advance_to(recovery, 1000)
+    recovery.resume()
 
-    error = recovery.run_expecting_failure(on_entry=after_step("upload-source", repair_manually))
-
-    assert isinstance(error.__cause__, PlanStale)
-    assert not recovery.node_calls & {"fence_writers", "stop_etcd"}
+    assert recovery.is_recovered()

@@ -254,7 +254,7 @@ class _RecoveryStatusWriter:
 
 
 class _FinalCheckInterrupted(Exception):
-    """Raised if the process is stopped during the final check before a recovery starts.
+    """Raised if the process is stopped while the recovery observes the cluster.
 
     Unlike `Cancelled`, this exception does not mark the recovery as finished, so the plan remains approved.
     """
@@ -479,10 +479,10 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
 
     def _fail(self, failure: Failure) -> None:
         progress = JournalProgress.of(self._entries)
-        if progress.started_at is not None or not progress.state.is_terminal:
+        if failure.code == PlanStale.code and progress.state is RecoveryState.ABORTED:
+            self._request_new_plan(failure.message, is_undone=progress.started_at is not None)
+        elif progress.started_at is not None or not progress.state.is_terminal:
             self.write(lambda current: stopped_status(current, self._details, failure))
-        elif failure.code == PlanStale.code:
-            self._request_new_plan(failure.message)
         else:  # the final check before the first step failed, so the plan cannot be reused
             self.write(lambda current: blocked_status(current, self._details, failure))
 
@@ -493,11 +493,10 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
         status = recovery_status(RequestPhase.COMPLETED if is_finished else RequestPhase.ABORTED, details)
         self.write(lambda current: replace(status, started_at=current.started_at, finished_at=self._clock.now()))
 
-    def _request_new_plan(self, reason: str) -> None:
+    def _request_new_plan(self, reason: str, *, is_undone: bool = False) -> None:
         self.write(lambda _: recovery_status(RequestPhase.PENDING, RecoveryResourceDetails(held=self._details.held)))
-        self.create_event(
-            "PlanStale", f"{reason}. Nothing was changed. The new plan requires a new approval.", is_warning=True
-        )
+        result = "The recovery was aborted before it replaced any data" if is_undone else "Nothing was changed"
+        self.create_event("PlanStale", f"{reason}. {result}. The new plan requires a new approval.", is_warning=True)
 
 
 def _open_proposals(session: RecoverySession) -> DirectoryJournal:

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from builders.planning import ALL_MEMBERS, PlanningHarness
+from builders.planning_result import changes_before_start
 from etcd_dr.config.connections import NodeSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.discovery import DiscoveredNode
@@ -75,7 +76,7 @@ def test_member_that_returns_during_the_prompt_makes_the_plan_stale(
     planning.member("cp1").start()
     planning.member("cp1").tls_problem = tls_problem
 
-    changes = plan.facts.describe_changes(session.current_facts(plan))
+    changes = changes_before_start(plan, session.current_facts(plan))
 
     assert any("cp1" in change for change in changes)
 

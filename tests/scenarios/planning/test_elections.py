@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from builders.planning import PlanningHarness
+from builders.planning_result import changes_before_start
 from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.errors import EtcdError, MemberTimeout
@@ -45,7 +46,7 @@ def test_election_does_not_make_a_plan_stale(planning: PlanningHarness) -> None:
 
     facts = current_plan_facts(plan, planning.observe())
 
-    assert plan.facts.describe_changes(facts) == ()
+    assert changes_before_start(plan, facts) == ()
 
 
 def test_waits_for_a_member_that_does_not_know_the_new_leader_yet(planning: PlanningHarness) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from builders.planning import ALL_MEMBERS, PlanningHarness
+from builders.planning_result import changes_before_start
 from etcd_dr.domain.recovery.candidate import PlanOptions
 from etcd_dr.domain.recovery.execution.journal import parse_plan_file, plan_document
 from etcd_dr.domain.recovery.plan import Plan
@@ -25,7 +26,7 @@ def restore_plan(planning: PlanningHarness) -> Plan:
 
 
 def changes_since(plan: Plan, planning: PlanningHarness) -> tuple[str, ...]:
-    return plan.facts.describe_changes(current_plan_facts(plan, planning.observe()))
+    return changes_before_start(plan, current_plan_facts(plan, planning.observe()))
 
 
 def test_elapsed_time_and_a_newer_snapshot_do_not_make_a_plan_stale(

@@ -18,7 +18,7 @@ import click
 
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, confirm, pass_invocation
-from etcd_dr.cli.output import OutputFormat, Page, PageElement, Screen, hint_block
+from etcd_dr.cli.output import OutputFormat, Page, PageElement, Screen, draw, hint_block
 from etcd_dr.cli.parameters import PATH, collect_options, yes_option
 from etcd_dr.cli.process import whoami
 from etcd_dr.cli.recovery.outcome import print_outcome, print_past_recovery
@@ -44,7 +44,7 @@ from etcd_dr.cli.recovery.platform import RecoveryCli
 from etcd_dr.cli.recovery.progress import show_progress
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.restore import open_dialog
-from etcd_dr.cli.recovery.result_pages import current_status_lines, status_page, status_table
+from etcd_dr.cli.recovery.result_pages import current_status_lines, remaining_changes_page, status_page, status_table
 from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.recovery import (
@@ -54,6 +54,7 @@ from etcd_dr.documents.recovery import (
     RecoveryStatusDocument,
     ReleasedLockDocument,
 )
+from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.execution.journal import (
     MAX_PLAN_BYTES,
@@ -62,6 +63,7 @@ from etcd_dr.domain.recovery.execution.journal import (
     parse_plan_file,
     plan_document,
 )
+from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.method_choice import NO_CHOICE, RecoveryChoice, unattended_recovery_hint
 from etcd_dr.domain.recovery.planning.source_choice import format_restore_point_flags
@@ -105,17 +107,7 @@ _trust_recovery_option = click.option(
 
 
 @dataclass(frozen=True, kw_only=True)
-class RecoverResumeOptions:
-    recovery_id: str | None
-    force_unlock: bool
-    state_dir: Path | None
-    no_store_writes: bool
-    trust_unsigned: tuple[str, ...]
-    verbose: bool
-
-
-@dataclass(frozen=True, kw_only=True)
-class RecoverAbortOptions:
+class UnfinishedRecoveryOptions:
     recovery_id: str | None
     yes: bool
     force_unlock: bool
@@ -341,7 +333,7 @@ def _resume_flags(force_unlock: bool, trust_unsigned: Sequence[str] | None) -> l
 
 
 def _open_unfinished(
-    invocation: Invocation, options: RecoverResumeOptions | RecoverAbortOptions
+    invocation: Invocation, options: UnfinishedRecoveryOptions
 ) -> AbstractContextManager[RecoverySession]:
     return open_session(
         invocation,
@@ -357,15 +349,20 @@ def _open_unfinished(
 
 @click.command("recover resume", cls=Command)
 @_recovery_id_argument
+@yes_option
 @_force_unlock_option
 @state_dir_option
 @no_store_writes_option
 @_trust_recovery_option
 @verbose_option
-@collect_options("options", RecoverResumeOptions)
+@collect_options("options", UnfinishedRecoveryOptions)
 @pass_invocation
-def resume(invocation: Invocation, options: RecoverResumeOptions) -> int:
+def resume(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
     """Resume an interrupted recovery.
+
+    The cluster is inspected again first. If it has changed in a way that the plan does not allow for, the recovery
+    stops. In a terminal, the command lists the remaining steps that stop or replace something, and asks you to confirm
+    them. Without a terminal, or with -o json or -o yaml, it does not ask.
 
     You can resume from another machine, because the store has a copy of the journal. If another process still holds the
     recovery lock, make sure that the process has stopped, and then specify --force-unlock. If there is no recovery to
@@ -409,6 +406,8 @@ def resume(invocation: Invocation, options: RecoverResumeOptions) -> int:
         prior_progress = JournalProgress.of(ports.journal.entries(recovery_id))
         ports = with_recipients.ports(trust_unsigned=options.trust_unsigned, confirm_manual_step=confirm_manual_step)
         if invocation.stdin.isatty():
+            if not options.yes and invocation.output is OutputFormat.TABLE:
+                _confirm_resume(invocation, RecoveryPosition(recovery_plan, prior_progress))
             ports = RecoveryCli.for_platform(recovery_plan.platform).confirm_changed_identities(
                 prompter, recovery_plan, ports, done=prior_progress.done
             )
@@ -432,6 +431,16 @@ def resume(invocation: Invocation, options: RecoverResumeOptions) -> int:
         return 0
 
 
+def _confirm_resume(invocation: Invocation, position: RecoveryPosition) -> None:
+    plan = position.plan
+    if position.progress.state not in (RecoveryState.NEW, RecoveryState.IN_PROGRESS) or not position.disruptive_steps:
+        return
+    draw(Screen(invocation.stderr), remaining_changes_page(position), "")
+    abort_hint = hint("To cancel the recovery instead, run:", ShellCommand(f"etcd-dr recover abort {plan.recovery_id}"))
+    message = "The cluster is inspected again before anything is stopped or replaced"
+    confirm(invocation, message, cluster=plan.cluster, yes=False, preview_hint=abort_hint)
+
+
 @click.command("recover abort", cls=Command)
 @_recovery_id_argument
 @yes_option
@@ -440,14 +449,14 @@ def resume(invocation: Invocation, options: RecoverResumeOptions) -> int:
 @no_store_writes_option
 @_trust_recovery_option
 @verbose_option
-@collect_options("options", RecoverAbortOptions)
+@collect_options("options", UnfinishedRecoveryOptions)
 @pass_invocation
-def abort(invocation: Invocation, options: RecoverAbortOptions) -> int:
+def abort(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
     """Undo an unfinished recovery.
 
     Undoes the steps in reverse order. The new data is moved aside, the old data is moved back, and the services that
-    were running before are started again. If the recovery never started, its lock is released. A finished recovery
-    cannot be undone.
+    were running before are started again. The prompt states what the abort would lose. If the recovery never started,
+    its lock is released. A finished recovery cannot be undone.
 
     Exit status: 64 if the recovery has finished and the cluster is serving requests, or 69 if it has finished and the
     cluster is down.
@@ -485,8 +494,12 @@ def abort(invocation: Invocation, options: RecoverAbortOptions) -> int:
             return 0
         recovery_plan = require_plan(recovery_id, ports.journal)
         session.require_nodes(recovery_plan)
-        message = RecoveryCli.for_platform(recovery_plan.platform).describe_abort(recovery_plan)
-        confirm(invocation, message, cluster=recovery_plan.cluster, yes=options.yes, preview_hint=check_hint)
+        if not options.yes:
+            position = RecoveryPosition(recovery_plan, JournalProgress.of(ports.journal.entries(recovery_id)))
+            message = RecoveryCli.for_platform(recovery_plan.platform).describe_abort(
+                position, is_serving=partial(_may_be_serving, session)
+            )
+            confirm(invocation, message, cluster=recovery_plan.cluster, yes=False, preview_hint=check_hint)
         with show_progress(_progress_screen(invocation), recovery_plan, verbose=options.verbose) as progress:
             ports = replace(ports, on_wait=progress.note_wait)
             outcome = abort_recovery(
@@ -494,6 +507,11 @@ def abort(invocation: Invocation, options: RecoverAbortOptions) -> int:
             )
         print_outcome(invocation, session, outcome, verbose=options.verbose)
         return 0
+
+
+def _may_be_serving(session: RecoverySession) -> bool:
+    current = session.current_state()
+    return current is None or current.quorum in (QuorumStatus.HELD, QuorumStatus.CANNOT_TELL)
 
 
 @click.command("recover status", cls=Command, when_stopped=READ_ONLY_HINT)

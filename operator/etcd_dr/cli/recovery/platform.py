@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Container, Sequence
+from collections.abc import Callable, Container, Sequence
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import PageElement, Screen
@@ -11,7 +11,9 @@ from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
 from etcd_dr.config.target import Target
 from etcd_dr.domain.platforms import PlatformInterface
+from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.steps import Disruption
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.ports.context import Context
 from etcd_dr.workflows.archive import Archive
@@ -65,17 +67,25 @@ class RecoveryCli(PlatformInterface):
         """Return the lines that precede the confirmation of a plan."""
         return ["No data directory is deleted. You can interrupt the recovery with Ctrl-C, then resume or abort it."]
 
-    def describe_abort(self, plan: Plan) -> str:
-        """Return the warning that precedes the confirmation of an abort."""
+    def describe_abort(self, position: RecoveryPosition, *, is_serving: Callable[[], bool]) -> str:
+        """Return the statement that precedes the confirmation of an abort. `is_serving` observes the cluster."""
+        plan = position.plan
+        opening = f"aborting recovery {plan.recovery_id}"
+        if position.disruption is Disruption.NONE:
+            return f"{opening} only undoes its preparation. The cluster keeps its data, and nothing is lost"
         if not plan.method.chooses_data:
             return (
-                f"aborting recovery {plan.recovery_id} undoes its steps. The cluster keeps its data, but the problem "
-                "that the recovery has fixed can return, including a loss of quorum"
+                f"{opening} undoes its steps. The cluster keeps its data, but the problem that the recovery has fixed "
+                "can return, including a loss of quorum"
             )
+        if position.disruption < Disruption.REPLACE:
+            return f"{opening} restarts the services that it has stopped. No data was moved, so nothing is lost"
+        if not position.has_started_etcd and not is_serving():
+            return f"{opening} moves the old data back into place. The new cluster has not started, so nothing is lost"
         return (
-            f"aborting recovery {plan.recovery_id} moves the old data back into place. The cluster loses all writes "
-            "made since the recovery started. Those writes are not deleted from disk, because the current data "
-            "directories are only moved aside"
+            f"{opening} moves the old data back into place. The cluster loses all writes made since the old data was "
+            "moved aside. Those writes are not deleted from disk, because the current data directories are only "
+            "renamed"
         )
 
     def show_identities(self, screen: Screen, plan: Plan) -> None:

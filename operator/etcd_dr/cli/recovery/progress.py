@@ -10,7 +10,7 @@ from threading import Lock
 from etcd_dr.cli.output import Screen, draw, fit_on_line, hint_block
 from etcd_dr.cli.recovery.pages import merge_similar, step_label
 from etcd_dr.cli.wait_notices import WaitNotices
-from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.execution.journal import STALE_FACT, EntryKind, JournalEntry
 from etcd_dr.domain.recovery.execution.phases import group_into_phases
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import ManualStep, PlanStep
@@ -63,6 +63,7 @@ class RecoveryProgressPrinter:
         self._failures: list[JournalEntry] = []
         self._running: dict[str, PlanStep] = {}
         self._wait_reasons: set[tuple[int, str]] = set()
+        self._repetition_reasons: set[str] = set()
         self._is_started = False
         self._is_aborting = False
         self._lock = Lock()
@@ -78,7 +79,8 @@ class RecoveryProgressPrinter:
     def describe_wait(self) -> str:
         running = self._running.copy().values()
         if not running:
-            return "write to the store" if self._is_started else "acquire the lock, and inspect the cluster again"
+            activity = "write to the store, or" if self._is_started else "acquire the lock, and"
+            return f"{activity} inspect the cluster again"
         if any(isinstance(step, ManualStep) for step in running):
             return ""
         nodes_by_label: dict[tuple[str, str], list[str]] = {}
@@ -91,16 +93,27 @@ class RecoveryProgressPrinter:
         )
 
     def show(self, entry: JournalEntry) -> None:
+        if STALE_FACT in entry.facts:
+            self._show_repetition(entry)
+            return
         with self._lock:
             self._track_running_steps(entry)
             if entry.kind is EntryKind.FAILED:
                 self._failures.append(entry)
             if entry.kind in _START_MESSAGES:
+                self._current_phase = 0
                 self._screen.line(_START_MESSAGES[entry.kind].format(id=entry.recovery_id))
             elif self._verbose:
                 self._show_step(entry)
             else:
                 self._show_phase(entry)
+
+    def _show_repetition(self, entry: JournalEntry) -> None:
+        with self._lock:
+            self._done.discard(entry.step)
+            if entry.detail not in self._repetition_reasons:
+                self._repetition_reasons.add(entry.detail)
+                draw(self._screen, hint_block(entry.detail, label="preparing again: "))
 
     def _track_running_steps(self, entry: JournalEntry) -> None:
         self._is_started = True

@@ -25,6 +25,7 @@ from etcd_dr.cli.recovery.pages import (
     QUORUM_LABELS,
     as_sentence,
     bullet_list,
+    step_label,
     warning_blocks,
 )
 from etcd_dr.domain.clock_skew import format_time_ago
@@ -32,6 +33,7 @@ from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.checks.version_advice import VERSION_DIFFERS
 from etcd_dr.domain.recovery.data_loss.losses import describe_loss
 from etcd_dr.domain.recovery.execution.journal import RecoveryState, StepFacts, names_in
+from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.execution.status import RecoveryStatus
 from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.reporting.platform import ReportingRules
@@ -78,6 +80,17 @@ def outcome_page(
             yield bullet_list("To finish the recovery:", [*map(paste.complete, first_tasks)])
         other_tasks = [paste.complete(task) for task in report.afterwards if task not in first_tasks]
         yield next_steps_list(other_tasks, verbose=verbose)
+
+
+def remaining_changes_page(position: RecoveryPosition) -> list[PageElement]:
+    """Return what a resume would stop or replace, and the loss to which the user agreed."""
+    plan = position.plan
+    loss = f"{describe_loss(plan.chosen.loss)}, as planned at {format_timestamp(plan.made_at)}"
+    if plan.method is RecoveryMethod.RESTORE and plan.facts.has_quorum:
+        loss += ". All writes since then are discarded too"
+    summary = [("recovery", plan.recovery_id), ("plan", plan.chosen.summary), ("data loss", loss)]
+    changes = bullet_list("Resuming runs these steps:", [step_label(step) for step in position.disruptive_steps])
+    return [key_value_table([(label, hint_cell(text)) for label, text in summary]), *changes]
 
 
 def _outcome_headline(outcome: RecoveryOutcome) -> tuple[str, str]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Container, Sequence
+from collections.abc import Callable, Container, Sequence
 from pathlib import Path
 
 from etcd_dr.cli.invocation import Invocation
@@ -16,7 +16,9 @@ from etcd_dr.cli.talos.default_cluster import find_default_target
 from etcd_dr.config.node_flags import parse_nodes
 from etcd_dr.config.target import Target
 from etcd_dr.domain.recovery.assessment import QuorumStatus
+from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.steps import Disruption
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.talos.steps import TalosApplyConfig, TalosWipe, config_steps
 from etcd_dr.errors import Cancelled, UsageError
@@ -101,11 +103,11 @@ class TalosRecoveryCli(RecoveryCli):
             lines.append(("The cluster is running. Writes between the last copy and the wipe are not saved.", "bad"))
         return lines
 
-    def describe_abort(self, plan: Plan) -> str:
-        return (
-            f"aborting recovery {plan.recovery_id} stops it at the current step. Changes to Talos nodes, including "
-            "wipes, cannot be undone"
-        )
+    def describe_abort(self, position: RecoveryPosition, *, is_serving: Callable[[], bool]) -> str:
+        opening = f"aborting recovery {position.plan.recovery_id} stops it at the current step"
+        if position.disruption < Disruption.REPLACE:
+            return f"{opening}. No node was wiped, so nothing is lost"
+        return f"{opening}. Changes to Talos nodes, including wipes, cannot be undone"
 
     def show_identities(self, screen: Screen, plan: Plan) -> None:
         """List the machines that receive a configuration. The plan's digest covers their fingerprints."""

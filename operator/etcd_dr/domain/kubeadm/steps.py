@@ -7,7 +7,7 @@ from typing import Any, ClassVar, Literal
 from pydantic import BaseModel, ConfigDict, Field
 
 from etcd_dr.domain.nodes.node_objects import MachineName
-from etcd_dr.domain.recovery.steps import MemberStep, NodeFix, NodeStep, PlanStep, Purpose, StepActivity
+from etcd_dr.domain.recovery.steps import Disruption, MemberStep, NodeFix, NodeStep, PlanStep, Purpose, StepActivity
 
 
 class RenewCertificates(NodeFix):
@@ -27,7 +27,7 @@ class RenewCertificates(NodeFix):
 
 class MoveDuplicateManifests(NodeFix):
     activity = StepActivity(Purpose.ANY, "move duplicate manifests")
-    interrupts_service = True
+    disruption = Disruption.STOP
     kind: Literal["move-duplicates"] = "move-duplicates"
     title: str = "move {files} out of the manifests directory on {node}"
     why: str = "the kubelet loads every file in this directory, so a copy would keep the old pod running"
@@ -51,6 +51,7 @@ class StageManifests(NodeStep):
     """Save the static pod manifests of the restore point in `directory`, the recovery's directory on the node."""
 
     activity = StepActivity(Purpose.ANY, "prepare the new data")
+    disruption = Disruption.NONE
     kind: Literal["stage-manifests"] = "stage-manifests"
     title: str = "prepare the manifests for Kubernetes {version} on {node}"
     why: str = "the manifests must be available before the control plane is stopped"
@@ -195,6 +196,7 @@ class CheckMachines(PlanStep):
     """Check that kubeadm can set up the blank machines. The other kubeadm steps read their inputs from this step."""
 
     activity = StepActivity(Purpose.ANY, "run checks")
+    disruption = Disruption.NONE
     reads_source = True
     kind: Literal["check-machines"] = "check-machines"
     title: str = "check the new machines"
@@ -226,6 +228,7 @@ class CheckMachines(PlanStep):
 
 class PrepareMachine(NodeStep):
     activity = StepActivity(Purpose.ANY, "set up {nodes}")
+    disruption = Disruption.NONE
     changes_settings = True
     kind: Literal["prepare-machine"] = "prepare-machine"
     title: str = "install the cluster's files on {node}, and issue its certificates"

@@ -6,7 +6,7 @@ from typing import ClassVar, Literal
 
 from pydantic import Field
 
-from etcd_dr.domain.recovery.steps import NodeStep, PlanStep, Purpose, StepActivity
+from etcd_dr.domain.recovery.steps import Disruption, NodeStep, PlanStep, Purpose, StepActivity
 
 
 class ReserveVolume(PlanStep):
@@ -32,6 +32,7 @@ class BindVolume(NodeStep):
     """
 
     activity = StepActivity(Purpose.INSTALL, "reattach the volumes")
+    disruption = Disruption.REPLACE
     id_suffix_field = "volume"
     kind: Literal["bind-volume"] = "bind-volume"
     title: str = "reattach volume {volume} to PVC {claim}"

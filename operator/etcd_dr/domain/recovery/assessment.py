@@ -352,6 +352,8 @@ class Assessment:
     - `cluster_id` is the ID before the recovery. `known_cluster_ids` also includes past IDs.
     - `highest_observed_revision` is the maximum across live members, data directories and the store.
       `highest_member_revision` considers only this cluster's members.
+    - `recovered_revision` is the highest revision of the data that earlier recoveries installed, even if they were
+      aborted.
     - `committed_revision` is the highest revision of the cluster's history in any member or store. It is 0 if the
       cluster has quorum or cannot regain it.
     - `is_store_unrelated` is true if nothing links the data on the nodes to the cluster that owns the store.
@@ -397,6 +399,12 @@ class Assessment:
     uncompared_members: tuple[str, ...] = ()
     comparison: DataComparison = field(default_factory=DataComparison)
     kubernetes: KubernetesLayout = field(default_factory=KubernetesLayout)
+    recovered_revision: int = 0
+
+    @property
+    def highest_served_revision(self) -> int:
+        """The highest known revision that a client may have seen. A revision bump must exceed it."""
+        return max(self.highest_observed_revision or 0, self.recovered_revision)
 
     def revisions_between(self, after: int | None, up_to: int | None) -> int | None:
         """Return the number of revisions written in the given range.
@@ -447,6 +455,11 @@ class Assessment:
         It is used to estimate how much data must be transferred to a joining member.
         """
         return max((member.database_bytes or 0 for member in self.reachable_members), default=0)
+
+    @property
+    def largest_database_bytes(self) -> int:
+        """The largest database size among all members, including stopped ones, or 0 if no size is known."""
+        return max((member.database_bytes or 0 for member in self.members), default=0)
 
     @property
     def min_expected_revision(self) -> int:
@@ -567,6 +580,7 @@ class AssessmentInput:
     - `is_observed_last` is true if the members were queried after their nodes were inspected.
     - `foreign_catalogs` has the catalog of each store that belongs to another cluster than the main store, by name.
     - `ca_cluster_id` is derived from the nodes' CA, and identifies the cluster if the platform hides etcd's cluster ID.
+    - `is_for_existing_plan` is true if `declarations` come from a plan, and may name members that have been removed.
     """
 
     cluster: str
@@ -588,6 +602,8 @@ class AssessmentInput:
     comparison: DataComparison = field(default_factory=DataComparison)
     ca_cluster_id: int | None = None
     live_api_servers: tuple[str, ...] = ()
+    recovered_revision: int = 0
+    is_for_existing_plan: bool = False
 
     def data_cluster_id(self, data: DataState) -> int | None:
         return data.cluster_id if self.ca_cluster_id is None or data.is_empty else self.ca_cluster_id

@@ -1,7 +1,8 @@
 """The recovery plan: the chosen method, its preconditions, the expected result and the ordered steps.
 
 - The digest covers the plan's canonical JSON, so the plan that runs is exactly the plan that the user confirmed.
-- `PlanFacts` records the cluster state that the plan assumes. The plan is stale if that state changes.
+- `PlanFacts` records the cluster state that the plan assumes. `execution/assumptions.py` decides which changes to that
+  state make the plan stale.
 - The IDs of a new cluster are computed in advance (`domain/recovery/planning/new_cluster.py`). Each plan uses a new
   cluster token.
 """
@@ -9,7 +10,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Literal
@@ -19,12 +20,12 @@ from pydantic import AwareDatetime, Field
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
+from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
-    MemberAssessment,
     MemberVerdict,
     QuorumStatus,
     UserDeclaration,
@@ -34,6 +35,7 @@ from etcd_dr.domain.recovery.data_loss.losses import RecoveryRecord
 from etcd_dr.domain.recovery.steps import ProtectWorkloads
 from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
+from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 
 SHORT_DIGEST_LENGTH = 8
@@ -41,7 +43,7 @@ API_SERVER = "kube-apiserver"
 
 
 class MemberFact(RecoveryRecord):
-    """A member's expected state in a plan.
+    """A member's state when a plan was created. The optional fields are missing if they are unknown.
 
     `data` is the cluster ID in the member's data directory, or `empty`, `unknown` or `unseen`.
     """
@@ -50,49 +52,41 @@ class MemberFact(RecoveryRecord):
     node: str
     verdict: str
     data: str
+    revision: int | None = Field(default=None, exclude_if=lambda value: value is None)
+    applied_index: int | None = Field(default=None, exclude_if=lambda value: value is None)
+    peer_urls: tuple[str, ...] = Field(
+        default=(), exclude_if=lambda value: not value, description="the member's URLs in the cluster's member list"
+    )
+    stored_peer_urls: tuple[str, ...] = Field(
+        default=(), exclude_if=lambda value: not value, description="the URLs of all members in this member's database"
+    )
 
 
 class PlanFacts(RecoveryRecord):
-    """The cluster state that a plan assumes.
+    """The cluster state that a plan assumes. `snapshot_id` is empty if the plan does not use a snapshot.
 
-    Values that change in normal operation, such as revisions, sizes and times, are excluded. `snapshot_id` is empty if
-    the plan does not use a snapshot.
+    If the cluster has quorum, the user has agreed to lose all writes after the restore point. Otherwise, the agreement
+    ends at the members' revisions.
     """
 
     cluster_id: str | None
     standing: str
     members: tuple[MemberFact, ...]
     snapshot_id: str = ""
+    served_revision: int = Field(
+        default=0,
+        exclude_if=lambda value: not value,
+        description="the highest known revision that a client may have seen, including those of earlier recoveries",
+    )
 
-    def describe_changes(self, current: PlanFacts) -> tuple[str, ...]:
-        """Describe how `current` differs from the state that the plan assumes.
+    @property
+    def has_quorum(self) -> bool:
+        return self.standing == QuorumStatus.HELD
 
-        An empty result means that the plan is still valid.
-        """
-        differences = []
-        if current.cluster_id != self.cluster_id:
-            differences.append(
-                f"the cluster ID changed from {self.cluster_id or 'unknown'} to {current.cluster_id or 'unknown'}"
-            )
-        if current.standing != self.standing:
-            differences.append(f"the quorum status changed from {self.standing} to {current.standing}")
-        if current.snapshot_id != self.snapshot_id:
-            differences.append(
-                f"the usable snapshot changed from {self.snapshot_id or 'none'} to {current.snapshot_id or 'none'}"
-            )
-
-        before = {member.name: member for member in self.members}
-        after = {member.name: member for member in current.members}
-        for name in sorted(before.keys() | after.keys()):
-            old = before.get(name)
-            new = after.get(name)
-            if old is None or new is None:
-                differences.append(f"member {name} {'is new' if old is None else 'is no longer listed'}")
-            elif old != new:
-                differences.append(
-                    f"member {name} changed from {old.verdict} (data: {old.data}) to {new.verdict} (data: {new.data})"
-                )
-        return tuple(differences)
+    @property
+    def situation(self) -> tuple[str, list[tuple[str, ...]]]:
+        """The facts that do not change in normal operation."""
+        return self.standing, [(member.name, member.node, member.verdict, member.data) for member in self.members]
 
 
 class ExpectedMember(RecoveryRecord):
@@ -295,19 +289,55 @@ def extract_plan_facts(assessment: Assessment, *, snapshot_id: str = "") -> Plan
                 name=m.name,
                 node=m.node,
                 verdict=(MemberVerdict.ANSWERS if m.verdict is MemberVerdict.HEALTHY else m.verdict).value,
-                data=_describe_data(m),
+                data=_describe_data(m.data, m.verdict),
+                revision=m.revision,
+                applied_index=m.applied_index,
+                peer_urls=m.peer_urls if m.id is not None else (),
+                stored_peer_urls=_stored_peer_urls(m.data),
             )
             for m in assessment.members
         ),
         snapshot_id=snapshot_id,
+        served_revision=assessment.highest_served_revision,
     )
 
 
-def _describe_data(member: MemberAssessment) -> str:
-    data = member.data
+def extract_stopped_facts(plan: Plan, data_by_node: Mapping[str, DataState | None]) -> PlanFacts:
+    """Return the facts about only the members on these nodes, on which etcd has stopped."""
+    members = []
+    for planned in plan.facts.members:
+        if planned.node not in data_by_node:
+            continue
+        data = data_by_node[planned.node]
+        peek = data.peek if data is not None else None
+        verdict = MemberVerdict.UNKNOWN
+        if peek is not None:
+            verdict = MemberVerdict.DOWN if peek.revision > INITIAL_REVISION else MemberVerdict.WIPED
+        member = MemberFact(
+            name=planned.name,
+            node=planned.node,
+            verdict=verdict.value,
+            data=_describe_data(data, verdict),
+            revision=peek.revision if peek is not None else None,
+            applied_index=peek.consistent_index if peek is not None else None,
+            stored_peer_urls=_stored_peer_urls(data),
+        )
+        members.append(member)
+    served_revision = max((member.revision or 0 for member in members), default=0)
+    update = {"standing": "", "members": tuple(members), "served_revision": served_revision}
+    return plan.facts.model_copy(update=update)
+
+
+def _stored_peer_urls(data: DataState | None) -> tuple[str, ...]:
+    if data is None or data.peek is None:
+        return ()
+    return tuple(sorted(url for urls in data.peek.peer_urls.values() for url in urls))
+
+
+def _describe_data(data: DataState | None, verdict: MemberVerdict) -> str:
     if data is None:
         return "unseen"
-    if data.is_empty or member.verdict in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED):
+    if data.is_empty or verdict in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED):
         return "empty"  # Also covers the files that etcd creates when it starts but cannot join a cluster.
     return "unknown" if data.cluster_id is None else format_etcd_id(data.cluster_id)
 

@@ -27,6 +27,11 @@ PASSWORD_RESET_FIELD = Field(
     description="if true, the etcd user's password in the downloaded data is replaced with the password from the "
     "configuration",
 )
+DATABASE_BYTES_FIELD = Field(
+    default=0,
+    exclude_if=lambda value: not value,  # Preserves the digests of plans from earlier releases.
+    description="the size of the cluster's database during planning; 0 if it is unknown",
+)
 
 
 class Purpose(IntEnum):
@@ -41,6 +46,18 @@ class Purpose(IntEnum):
     START_KUBERNETES = auto()
     JOIN = auto()
     MANUAL = auto()
+
+
+class Disruption(IntEnum):
+    """The most that a step can do to the existing cluster. It determines when the executor observes the cluster."""
+
+    NONE = auto()
+    """The step only reads, or changes files and machines that the cluster does not use."""
+    CHANGE = auto()
+    STOP = auto()
+    """The step stops etcd or its clients."""
+    REPLACE = auto()
+    """The step removes a member, or removes or installs a member's data."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,8 +89,9 @@ class PlanStep(BaseModel):
     """Whether the step mainly waits for a condition."""
     reads_source: ClassVar[bool] = False
     """Whether a resumed recovery must fetch the source data again for this step if the local copy is missing."""
-    interrupts_service: ClassVar[bool] = False
-    """Whether the step may stop etcd or its clients on a running node, which ends the preparation."""
+    disruption: ClassVar[Disruption] = Disruption.CHANGE
+    can_become_stale: ClassVar[bool] = False
+    """Whether the step must be repeated if the old cluster keeps running after it."""
     changes_api_endpoint: ClassVar[bool] = False
     """Whether the step applies `--control-plane-endpoint`."""
     changes_settings: ClassVar[bool] = False
@@ -129,9 +147,11 @@ class PreflightStep(PlanStep):
     """Base class for the read-only step that starts a plan."""
 
     activity = StepActivity(Purpose.ANY, "run checks")
+    disruption = Disruption.NONE
     if TYPE_CHECKING:  # The subclasses declare these fields, because their order is part of the stored format.
         etcdutl_minor: str | None = None
         local_bytes_needed: int = 0
+        database_bytes: int = 0
 
 
 class Preflight(PreflightStep):
@@ -147,6 +167,7 @@ class Preflight(PreflightStep):
     etcdutl_minor: str | None = None
     local_bytes_needed: int = 0
     node_bytes_needed: dict[str, int] = Field(default_factory=dict)
+    database_bytes: int = DATABASE_BYTES_FIELD
 
 
 class FetchSnapshot(PlanStep):
@@ -157,6 +178,7 @@ class FetchSnapshot(PlanStep):
     """
 
     activity = StepActivity(Purpose.ANY, "prepare the new data")
+    disruption = Disruption.NONE
     kind: Literal["fetch-snapshot"] = "fetch-snapshot"
     title: str = "download and verify snapshot {snapshot_id}"
     why: str = "every member is built from this snapshot, so it is verified before any node is changed"
@@ -176,6 +198,7 @@ class FetchSurvivor(PlanStep):
     """
 
     activity = StepActivity(Purpose.ANY, "prepare the new data")
+    disruption = Disruption.NONE
     id_suffix_field = "member"
     kind: Literal["fetch-survivor"] = "fetch-survivor"
     title: str = "download and verify the data of {member}"
@@ -208,6 +231,8 @@ class ProtectWorkloads(PlanStep):
     """Compare the restore point with the newest state, and edit the downloaded database to prevent lasting harm."""
 
     activity = StepActivity(Purpose.ANY, "prepare the new data")
+    disruption = Disruption.NONE
+    can_become_stale = True
     kind: Literal["protect-workloads"] = "protect-workloads"
     title: str = "protect the workloads"
     why: str = "Kubernetes acts on the restored data as soon as it starts"
@@ -220,6 +245,8 @@ class ProtectWorkloads(PlanStep):
 
 class BuildData(NodeStep):
     activity = StepActivity(Purpose.ANY, "prepare the new data")
+    disruption = Disruption.NONE
+    can_become_stale = True
     reads_source = True
     id_suffix_field = "member"
     kind: Literal["build-data"] = "build-data"
@@ -245,6 +272,8 @@ class BuildData(NodeStep):
 
 class UploadSource(NodeStep):
     activity = StepActivity(Purpose.ANY, "prepare the new data")
+    disruption = Disruption.NONE
+    can_become_stale = True
     reads_source = True
     kind: Literal["upload-source"] = "upload-source"
     title: str = "upload the database to {node}"
@@ -254,7 +283,10 @@ class UploadSource(NodeStep):
 
 
 class CheckNewWrites(PlanStep):
+    """Only earlier releases plan this step. It does nothing, because the executor observes the cluster."""
+
     activity = StepActivity(Purpose.ANY)
+    disruption = Disruption.NONE
     kind: Literal["check-new-writes"] = "check-new-writes"
     title: str = "check how far the old cluster has advanced"
     why: str = "the cluster may have accepted writes since the plan was created"
@@ -264,6 +296,8 @@ class CheckNewWrites(PlanStep):
 
 class StageData(NodeStep):
     activity = StepActivity(Purpose.ANY)
+    disruption = Disruption.NONE
+    can_become_stale = True
     kind: Literal["stage-data"] = "stage-data"
     title: str = "prepare the new data directory on {node}"
     why: str = "the directory then only has to be renamed while etcd is stopped"
@@ -280,7 +314,7 @@ class FenceWriters(NodeStep):
     """Stop the etcd clients on a node, so that they cannot read stale data from a partially recovered cluster."""
 
     activity = StepActivity(Purpose.STOP, "stop the etcd clients")
-    interrupts_service = True
+    disruption = Disruption.STOP
     kind: Literal["fence-writers"] = "fence-writers"
     title: str = "stop the etcd clients on {node}"
     why: str = "clients must not read from or write to a partially recovered cluster"
@@ -299,7 +333,7 @@ class LiftFence(NodeStep):
 
 class StopEtcd(NodeStep):
     activity = StepActivity(Purpose.STOP, "stop etcd on {nodes}")
-    interrupts_service = True
+    disruption = Disruption.STOP
     kind: Literal["stop-etcd"] = "stop-etcd"
     title: str = "stop etcd on {node}"
     check: str = "the etcd process has exited and does not restart automatically"
@@ -310,6 +344,7 @@ class CopyDataStep(NodeStep):
     """Base class for steps that back up the old data of a member to this machine."""
 
     activity = StepActivity(Purpose.STOP, "copy the old data")
+    disruption = Disruption.NONE
 
 
 class CopyData(CopyDataStep):
@@ -323,6 +358,7 @@ class CopyData(CopyDataStep):
 
 class SetDataAside(NodeStep):
     activity = StepActivity(Purpose.INSTALL, "move the old data aside")
+    disruption = Disruption.REPLACE
     removes_data = True
     kind: Literal["set-data-aside"] = "set-data-aside"
     title: str = "move the old data directory aside on {node}"
@@ -333,6 +369,7 @@ class SetDataAside(NodeStep):
 
 class PlaceData(NodeStep):
     activity = StepActivity(Purpose.INSTALL, "install the new data")
+    disruption = Disruption.REPLACE
     kind: Literal["place-data"] = "place-data"
     title: str = "move the new data directory into place on {node}"
     why: str = "member {member} starts with this data"
@@ -405,6 +442,7 @@ class AwaitJoined(PlanStep):
     """Wait until a new member has joined the cluster. The cluster may still lack quorum afterward."""
 
     activity = StepActivity(Purpose.START, "wait for the members")
+    disruption = Disruption.NONE
     is_wait = True
     kind: Literal["await-joined"] = "await-joined"
     title: str = "wait for {node} to join the cluster"
@@ -430,6 +468,7 @@ class MemberStep(PlanStep):
 
 class RemoveMemberStep(MemberStep):
     activity = StepActivity(Purpose.STOP, "remove the failed member")
+    disruption = Disruption.REPLACE
     id_suffix_field = "member"
     title: str = "remove member {member} ({member_id}) from the cluster"
     why: str = "the member counts toward quorum until it is removed, and its ID must not be reused"
@@ -500,6 +539,7 @@ class AwaitCluster(AwaitMembersStep):
     """Wait until all members are running as voters, have the expected IDs and agree on a leader."""
 
     activity = StepActivity(Purpose.START, "wait for the members")
+    disruption = Disruption.NONE
     kind: Literal["await-cluster"] = "await-cluster"
     title: str = "wait for the members to become ready"
     why: str = "the members must connect to each other and elect a leader"
@@ -586,6 +626,7 @@ class VerifyClusterStep(MemberStep):
     """
 
     activity = StepActivity(Purpose.VERIFY, "{title}")
+    disruption = Disruption.NONE
     title: str = "verify the cluster"
     why: str = "the cluster could be running with incorrect data"
     lowest_revision: int
@@ -611,6 +652,7 @@ class VerifyJoinedMembers(MemberStep):
     """
 
     activity = StepActivity(Purpose.VERIFY, "{title}")
+    disruption = Disruption.NONE
     kind: Literal["verify-members"] = "verify-members"
     title: str = "verify the cluster with all members"
     why: str = "the members that joined must have the same data as the verified members"
@@ -644,6 +686,7 @@ class RemoveAddresses(PlanStep):
 
 class AcceptClusterId(PlanStep):
     activity = StepActivity(Purpose.ANY)
+    disruption = Disruption.NONE
     kind: Literal["accept-cluster-id"] = "accept-cluster-id"
     title: str = "register the new cluster ID {cluster_id} in the store"
     why: str = "new snapshots must be stored with the cluster's earlier snapshots"
@@ -654,6 +697,8 @@ class AcceptClusterId(PlanStep):
 
 class TakeSnapshot(PlanStep):
     activity = StepActivity(Purpose.ANY, "take a {snapshot}")
+    disruption = Disruption.NONE
+    can_become_stale = True
     kind: Literal["take-snapshot"] = "take-snapshot"
     title: str = "take and verify a snapshot"
     check: str = "the snapshot is committed to the store and passes verification"
@@ -673,6 +718,7 @@ class ManualStep(PlanStep):
     """
 
     activity = StepActivity(Purpose.MANUAL, "wait for a manual step")
+    disruption = Disruption.NONE
     changes_settings = True
     kind: Literal["by-hand"] = "by-hand"
     title: str = "manual step{place}: {task}"

@@ -354,6 +354,7 @@ def plan_new_cluster(plan: StepList, new_cluster: NewClusterSpec) -> None:
         target=target.node,
         target_bytes_needed=required_free_bytes(source_bytes),
         local_bytes_needed=_local_bytes_needed(source_bytes, with_data),
+        database_bytes=assessment.largest_database_bytes,
         etcdutl_minor=new_cluster.etcdutl_minor,
     )
     talos_machines.add_steps(plan, TalosCheckConfig, nodes)

@@ -8,11 +8,13 @@ from typing import Any, Literal
 from pydantic import Field
 
 from etcd_dr.domain.recovery.steps import (
+    DATABASE_BYTES_FIELD,
     AwaitMembersStep,
     CompactHistoryStep,
     CopyDataStep,
     DefragmentMemberStep,
     DisarmAlarmsStep,
+    Disruption,
     NodeStep,
     PlanStep,
     PreflightStep,
@@ -134,6 +136,7 @@ class TalosPreflight(PreflightStep):
     target_bytes_needed: int = 0
     local_bytes_needed: int = 0
     etcdutl_minor: str | None = None
+    database_bytes: int = DATABASE_BYTES_FIELD
 
     @property
     def affected_nodes(self) -> tuple[str, ...]:
@@ -144,6 +147,7 @@ class TalosCompareConfigs(PlanStep):
     """Compare the current or planned machine configurations with each other and the data. This step is read-only."""
 
     activity = StepActivity(Purpose.ANY, "run checks")
+    disruption = Disruption.NONE
     kind: Literal["talos-compare-configs"] = "talos-compare-configs"
     title: str = "check the machine configurations"
     why: str = "with other secrets, etcd would be healthy, but Kubernetes could not use its data"
@@ -162,6 +166,7 @@ class TalosCompareConfigs(PlanStep):
 class TalosCopyData(CopyDataStep):
     """Copy each file in /var/lib/etcd from a node to this machine, and inspect the database."""
 
+    can_become_stale = True
     kind: Literal["talos-copy-data"] = "talos-copy-data"
     title: str = "copy /var/lib/etcd from {node} to this machine"
     why: str = (
@@ -174,6 +179,7 @@ class TalosCopyData(CopyDataStep):
 class TalosConfigStep(NodeStep):
     """A step that sends a machine configuration to a machine in maintenance mode."""
 
+    disruption = Disruption.NONE
     fingerprint: str = Field(min_length=1, description="the certificate that the machine must present")
     snapshot_id: str = Field(description="the snapshot that has the configuration; empty for a local file")
     file: str = Field(description="the name of the configuration in the snapshot's control-plane files, or its path")
@@ -205,6 +211,7 @@ class TalosCheckConfig(TalosConfigStep):
 
 class TalosApplyConfig(TalosConfigStep):
     activity = StepActivity(Purpose.ANY, "set up {nodes}")
+    changes_settings = True
     kind: Literal["talos-apply-config"] = "talos-apply-config"
     title: str = "apply the machine configuration to {machine} and wait for it to boot"
     why: str = "{source} makes the machine a control-plane node of this cluster"
@@ -222,6 +229,7 @@ class TalosWipe(NodeStep):
     """
 
     activity = StepActivity(Purpose.INSTALL, "wipe and reboot {nodes}")
+    disruption = Disruption.REPLACE
     removes_data = True
     kind: Literal["talos-wipe"] = "talos-wipe"
     title: str = "wipe {labels} on {node} and reboot the node"
@@ -257,6 +265,7 @@ class TalosBootstrap(PlanStep):
     """
 
     activity = StepActivity(Purpose.START, "bootstrap {nodes}")
+    disruption = Disruption.REPLACE
     kind: Literal["talos-bootstrap"] = "talos-bootstrap"
     title: str = "upload the prepared snapshot to {node} and bootstrap the cluster"
     why: str = "only one node is bootstrapped, because a second bootstrap would create a second cluster"
@@ -278,6 +287,7 @@ class TalosBootstrap(PlanStep):
 
 class TalosReboot(NodeStep):
     activity = StepActivity(Purpose.START, "reboot {nodes}")
+    disruption = Disruption.STOP
     kind: Literal["talos-reboot"] = "talos-reboot"
     title: str = "reboot {node}"
     why: str = "the Talos API cannot start etcd directly, but Talos starts etcd at boot"

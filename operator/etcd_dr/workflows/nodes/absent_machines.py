@@ -3,8 +3,8 @@
 A machine is absent if neither ssh nor etcd responds. A probe of an absent machine lasts for its entire timeout, so the
 plan is based on one probe, which is short if the user has declared the machine lost.
 
-The rule against two clusters does not depend on that probe. After the confirmation and before the first change, the
-recovery probes every machine again with the full timeouts (`RecoverySession.current_facts`).
+The rule against two clusters does not depend on that probe. The executor's gate probes every machine again with the
+full timeouts (`RecoverySession.current_facts`).
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ from etcd_dr.domain.members.urls import HostPort, url_host_port
 from etcd_dr.domain.nodes.discovery import CLIENT_PORT, DiscoveredNode
 from etcd_dr.domain.recovery.assessment import Assessment, NodeInspection
 from etcd_dr.errors import Failure, MemberTimeout, MemberUnreachable, NodeUnreachable, PlanStale
-from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.discovery import NodeInspector
 
 _DECLARED_LOST_SECONDS = 2.0
@@ -92,9 +91,5 @@ class AbsentMachines:
         if locations:
             raise PlanStale(
                 f"the plan is out of date: a machine that appeared to be lost responds ({', '.join(locations)})",
-                next_step=hint(
-                    "Nothing was changed. The machine may have newer data, or may still serve the old cluster. "
-                    "To inspect it and create a new plan, run:",
-                    ShellCommand("etcd-dr recover run"),
-                ),
+                next_step="The machine may have newer data, or may still serve the old cluster.",
             )

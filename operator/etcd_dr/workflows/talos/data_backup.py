@@ -24,14 +24,18 @@ _PREALLOCATED_WAL = re.compile(r"wal/\d+\.tmp")
 
 
 def copy_data(step: TalosCopyData, execution: RecoveryExecution) -> StepFacts:
-    sizes = _copy_files(step.node, step.node, execution)
-    database = execution.workspace.path("copies", step.node, "snap", "db")
+    is_repeated = step.id in execution.recorder.progress.facts
+    folder = _unused_folder(step.node, execution) if is_repeated else step.node
+    sizes = _copy_files(step.node, folder, execution)
+    database = execution.workspace.path("copies", folder, "snap", "db")
     digest = execution.workspace.digest(database)
     copied: StepFacts = {
         "size_bytes": sum(sizes.values()),
         "files": len(sizes),
-        "copy": str(execution.workspace.path("copies", step.node)),
+        "copy": str(execution.workspace.path("copies", folder)),
     }
+    if is_repeated and not sizes:  # The node has lost its data since the earlier copy.
+        return execution.recorder.progress.facts[step.id]
     if sizes and "snap/db" not in sizes:  # A member that has lost its database must remain replaceable.
         return copied | {"database_is_whole": False}
     if digest is None:
@@ -42,7 +46,7 @@ def copy_data(step: TalosCopyData, execution: RecoveryExecution) -> StepFacts:
         )
     examination = boltdb.examine(database, live_keys=False)
     if not examination.is_intact:
-        _save_consistent_copy(step.node, step.node, execution)
+        _save_consistent_copy(step.node, folder, execution)
     return copied | {
         "digest": str(digest),
         "database_is_whole": examination.is_intact,
@@ -58,13 +62,18 @@ def has_current_copy(name: str, execution: RecoveryExecution) -> bool:
 
 
 def copy_again(name: str, execution: RecoveryExecution) -> str:
-    """Copy the node's data to a new directory, so that no earlier copy is overwritten, and return that directory."""
-    folder = f"{name}-{execution.context.tokens.token()}"
+    """Copy the node's data to a new directory, and return that directory."""
+    folder = _unused_folder(name, execution)
     sizes = _copy_files(name, folder, execution)
     database = execution.workspace.path("copies", folder, "snap", "db")
     if sizes.get("snap/db") and not boltdb.examine(database, live_keys=False).is_intact:
         _save_consistent_copy(name, folder, execution)
     return str(execution.workspace.path("copies", folder))
+
+
+def _unused_folder(name: str, execution: RecoveryExecution) -> str:
+    """Return a directory name for another copy, so that no earlier copy is overwritten."""
+    return f"{name}-{execution.context.tokens.token()}"
 
 
 def _save_consistent_copy(name: str, folder: str, execution: RecoveryExecution) -> None:

@@ -29,7 +29,7 @@ from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.etcd import raise_if_forces_new_cluster
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from etcd_dr.domain.recovery.execution.journal import StepFacts
+from etcd_dr.domain.recovery.execution.journal import EntryKind, StepFacts
 from etcd_dr.domain.talos.disk_space import find_disk_shortages
 from etcd_dr.domain.talos.methods import (
     CLUSTER_TOKEN,
@@ -317,16 +317,32 @@ def _preflight_boot_id(execution: RecoveryExecution, name: str) -> object:
 def wipe(step: TalosWipe, execution: RecoveryExecution) -> StepFacts:
     """Reset the node to erase its etcd data, and wait for it to reboot.
 
-    The reset is skipped if the node has no etcd data and etcd is not running.
+    The reset is skipped if the node has no etcd data and etcd is not running, or if a replaced member has rejoined.
     """
     talos = _inspect_when_reachable(execution, step.node)
     boot = read_boot_id(execution, step.node)
-    if talos.has_data is False and talos.etcd.state != "Running":
+    is_empty = talos.has_data is False and talos.etcd.state != "Running"
+    if is_empty or _has_rejoined(step, execution):
         return {"boot_id": boot, "was_reset": boot != _preflight_boot_id(execution, step.node)}
     facts: StepFacts = {"was_reset": True}
     if execution.plan.expected is not None and not has_current_copy(step.node, execution):
         facts["copy"] = copy_again(step.node, execution)
     return facts | {"boot_id": reset_and_wait(step.node, step.labels, execution, boot=boot)}
+
+
+def _has_rejoined(step: TalosWipe, execution: RecoveryExecution) -> bool:
+    """Return whether an interrupted wipe has succeeded, and the node has joined the cluster as a new member."""
+    attempts = sum(entry.step == step.id and entry.kind is EntryKind.INTENT for entry in execution.recorder.entries)
+    if execution.plan.method is not RecoveryMethod.REPLACE or attempts < 2:
+        return False
+    preflight_step = next(planned for planned in execution.plan.steps if isinstance(planned, TalosPreflight))
+    peer = next(name for name in preflight_step.nodes if not _will_be_wiped(name, execution))
+    deadline = execution.limits.call_deadline
+    with open_talos_node(execution, peer) as node:
+        member_ids = {member.id for member in node.etcd_members(local=True, deadline=deadline)}
+    with suppress(EtcdError), open_talos_node(execution, step.node) as node:
+        return node.etcd_status(deadline=deadline).member_id in member_ids  # The old member has been removed.
+    return False
 
 
 def reset_and_wait(name: str, labels: tuple[str, ...], execution: RecoveryExecution, *, boot: str) -> str:
@@ -408,7 +424,9 @@ def await_ready(step: TalosAwaitReady, execution: RecoveryExecution) -> StepFact
 
 
 def reboot(step: TalosReboot, execution: RecoveryExecution) -> StepFacts:
-    """Reboot the node unless it has rebooted since the preflight step, and wait for it to come back."""
+    """Reboot the node unless it has rebooted since the preflight step or etcd serves, and wait for it to come back."""
+    if is_serving(execution, step.node, _inspect_when_reachable(execution, step.node)):
+        return {"boot_id": read_boot_id(execution, step.node)}
     return {"boot_id": reboot_and_wait(step.node, execution, boot=_preflight_boot_id(execution, step.node))}
 
 

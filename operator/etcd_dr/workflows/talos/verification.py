@@ -7,16 +7,19 @@ be written, and the journal records that this check was skipped.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import partial
+from itertools import compress
 from pathlib import Path
 
 from etcd_dr import boltdb
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import Alarm
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.talos.steps import TalosVerifyCluster
-from etcd_dr.errors import RevisionUnavailable, SnapshotDamaged
+from etcd_dr.errors import EtcdError, RevisionUnavailable, SnapshotDamaged
 from etcd_dr.workflows.recovery.steps.cluster_steps import (
     await_agreement,
     check_alarms,
@@ -26,7 +29,12 @@ from etcd_dr.workflows.recovery.steps.cluster_steps import (
 )
 from etcd_dr.workflows.recovery.steps.data_directories import predicted_hash
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.steps.promises import ReportedHash, check_revision
+from etcd_dr.workflows.recovery.steps.promises import (
+    OLD_MEMBER_TIMEOUT_SECONDS,
+    ReportedHash,
+    check_revision,
+    raise_if_old_members_serve,
+)
 from etcd_dr.workflows.recovery.steps.source_data import save_snapshot
 from etcd_dr.workflows.talos.access import open_talos_node, using_etcd_api
 from etcd_dr.workflows.talos.member_client import open_talos_member
@@ -37,6 +45,7 @@ _WRITE_TEST_SKIPPED = "the write test was skipped because no etcd client certifi
 def verify_cluster(step: TalosVerifyCluster, execution: RecoveryExecution) -> StepFacts:
     """Raise VerificationFailed if a check fails. The result's `not_compared` field describes any skipped checks."""
     membership = await_agreement(step, execution, open_member=open_talos_member)
+    _check_no_second_cluster(step, execution)
     etcd_execution = using_etcd_api(execution)
     if etcd_execution is None:
         return membership | _compare_snapshots(step, execution)
@@ -44,6 +53,21 @@ def verify_cluster(step: TalosVerifyCluster, execution: RecoveryExecution) -> St
     endpoints = _endpoints_on_nodes(step, etcd_execution)
     member_ids = etcd_execution.retry(partial(identify_members, endpoints, etcd_execution))
     return membership | compare_live(step, etcd_execution, member_ids)
+
+
+def _check_no_second_cluster(step: TalosVerifyCluster, execution: RecoveryExecution) -> None:
+    """Check that the lost nodes have not returned with quorum. A node with old data cannot join the new cluster."""
+    plan = execution.plan
+    if plan.expected is None:
+        return
+
+    def has_leader(name: str) -> bool:
+        with suppress(EtcdError), open_talos_node(execution, name) as node:
+            return bool(node.etcd_status(deadline=OLD_MEMBER_TIMEOUT_SECONDS).leader_id)
+        return False
+
+    lost = [m.node for m in plan.facts.members if m.node and m.node not in (*step.nodes, *plan.moves)]
+    raise_if_old_members_serve(list(compress(lost, run_all(has_leader, lost))), execution)
 
 
 def _endpoints_on_nodes(step: TalosVerifyCluster, execution: RecoveryExecution) -> Sequence[str]:

@@ -31,6 +31,8 @@ from etcd_dr.hints import ShellCommand, hint
 MAX_PLAN_BYTES = 4 << 20
 MAX_ENTRY_BYTES = 32 << 20
 MAX_LOCK_BYTES = 64 << 10
+STALE_FACT = "is_stale"
+"""Marks an `INTENT` entry that only invalidates a step's result. The step runs again later."""
 _FORMAT_VERSION = 1
 _RECOVERY_ID = re.compile(r"[0-9A-Za-z][0-9A-Za-z_-]{0,79}", re.ASCII)
 _ENTRY_NAME = re.compile(r"(\d{6})\.json", re.ASCII)

@@ -130,6 +130,7 @@ def assess(inputs: AssessmentInput) -> Assessment:
         uncompared_members=_members_to_compare(members, verdict.quorum, cluster.divergence),
         comparison=inputs.comparison,
         kubernetes=kubernetes,
+        recovered_revision=inputs.recovered_revision,
         declarations=dict(inputs.declarations),
         access_problem=access_problem,
         highest_member_revision=_highest_member_revision(members),
@@ -265,7 +266,7 @@ def _determine_cluster_id(inputs: AssessmentInput, view: ClusterView) -> tuple[i
 def _validate_declarations(inputs: AssessmentInput, table: MemberTable) -> None:
     names = {name for row in table.rows for name in (row.name, row.node) if name}
     unknown = sorted(inputs.declarations.keys() - names)
-    if unknown:
+    if unknown and not inputs.is_for_existing_plan:
         raise UsageError(
             f"unknown member or node (known names: {', '.join(sorted(names)) or 'none'})",
             subject=", ".join(unknown),

@@ -11,7 +11,7 @@ The steps are for nodes that provide shell access.
   after all members have stopped. If a database file was deleted but is still open in a process, it is always fetched
   first.
 - The new data is staged on the nodes before anything is stopped. The slow upload of the source comes first, so that
-  the safety snapshot, the protection of the workloads and the revision bump are based on a recent state.
+  the protection of the workloads is based on a recent state. The safety snapshot comes last.
 - Old data directories are moved aside and never deleted.
 - A restore preserves the NOSPACE alarm and the space used by deleted keys. A full database is defragmented before the
   alarm is disarmed, so that the first write does not raise the alarm again.
@@ -248,6 +248,7 @@ def prepare_source(plan: StepList, spec: NewClusterSpec) -> None:
         steps.Preflight,
         etcdutl_minor=spec.etcdutl_minor,
         local_bytes_needed=_required_local_bytes(assessment, spec),
+        database_bytes=assessment.largest_database_bytes,
         node_bytes_needed=dict.fromkeys(nodes, restored_size_bytes(spec.source.plain_size_bytes or 0)),
     )
     if not _is_fetched_after_stop(assessment, spec):
@@ -259,15 +260,13 @@ def prepare_new_data(plan: StepList, spec: NewClusterSpec) -> None:
     for instruction in spec.manual_steps:  # These come after the fetch, because they may stop the survivor.
         plan.add(steps.ManualStep, instruction=instruction)
     if not _is_fetched_after_stop(plan.assessment, spec):
-        members = spec.membership.members
-        early = [member for member in members if member.node not in spec.late_nodes]
+        early = [member for member in spec.membership.members if member.node not in spec.late_nodes]
         upload_source(plan, early)
-        plan.add(steps.CheckNewWrites, endpoints=[member.endpoint for member in members])
-        add_safety_snapshot(plan, spec)
         add_protection_step(plan, spec)
         plan.start_phase()
         add_build_steps(plan, spec)
         stage_data(plan, early)
+        add_safety_snapshot(plan, spec)
 
 
 def stop_old_cluster(plan: StepList, spec: NewClusterSpec) -> None:

@@ -6,6 +6,7 @@ A step that finds bad data records a `DataFault` in its journal entry. Later ass
 - A member with damaged or diverged data counts as lost until its data is replaced.
 - If it is unclear which copy is correct, the members' data is disputed, and the user must choose a source.
 - A plan that has already failed in the same situation is not recommended again.
+- A new cluster starts above every revision that an earlier attempt has served.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from etcd_dr.domain.snapshots.verification import (
 )
 
 _SEPARATOR = "\n"
+_REVISION_FACTS = ("revision", "current_revision", "written_at_revision", "served_revision")
 
 
 class DataFault(StrEnum):
@@ -48,17 +50,23 @@ class DataFault(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class PastRecovery:
-    """An earlier recovery. `failure` is the entry of the step that it could not get past, if any."""
+    """An earlier recovery.
+
+    Attributes:
+        failure: The entry of the step that the recovery could not get past, if any.
+        served_revision: The highest recorded revision of the data that it installed, or 0 if it installed none.
+    """
 
     plan: Plan
     is_finished: bool
     failure: JournalEntry | None
+    served_revision: int = 0
 
     @classmethod
     def of(cls, plan: Plan, entries: Sequence[JournalEntry]) -> PastRecovery:
         progress = JournalProgress.of(takewhile(lambda entry: entry.kind is not EntryKind.ABORTING, entries))
         is_finished = progress.state is RecoveryState.FINISHED
-        return cls(plan, is_finished, None if is_finished else progress.last_failure)
+        return cls(plan, is_finished, None if is_finished else progress.last_failure, _served_revision(plan, entries))
 
     def recorded(self, fault: DataFault) -> list[str]:
         names = self.failure.facts.get(fault.value) if self.failure is not None else None
@@ -67,6 +75,14 @@ class PastRecovery:
     @property
     def description(self) -> str:
         return f"recovery {self.plan.recovery_id} failed: {self.failure.detail if self.failure else ''}"
+
+
+def _served_revision(plan: Plan, entries: Sequence[JournalEntry]) -> int:
+    installations = {step.id for step in plan.steps if step.installed_member}
+    if not any(entry.step in installations for entry in entries):
+        return 0
+    revisions = (entry.facts.get(name) for entry in entries for name in _REVISION_FACTS)
+    return max((revision for revision in revisions if isinstance(revision, int)), default=0)
 
 
 def find_member_faults(recoveries: Sequence[PastRecovery]) -> dict[str, MemberFault]:
@@ -139,7 +155,7 @@ def find_repeated_failure(candidate: Candidate, assessment: Assessment, recoveri
         for recovery in since_last_success
         if recovery.failure is not None
         and (recovery.plan.method, recovery.plan.chosen.target) == (candidate.method, candidate.target)
-        and (recovery.plan.facts.standing, recovery.plan.facts.members) == (facts.standing, facts.members)
+        and recovery.plan.facts.situation == facts.situation
     ]
     is_conclusive = len(attempts) > 1 or any(map(_failed_on_the_result, attempts))
     return attempts[0].description if is_conclusive else ""

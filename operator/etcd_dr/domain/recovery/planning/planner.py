@@ -508,7 +508,9 @@ def _define_new_cluster(
     highest = assessment.highest_observed_revision
     # A survivor's revision may be unknown. The bump then equals the target revision.
     revision = source.revision or 0
-    bump = bump_for(revision, highest_seen=highest, snapshots=snapshots, until=assessment.assessed_at)
+    bump = bump_for(
+        revision, highest_seen=assessment.highest_served_revision, snapshots=snapshots, until=assessment.assessed_at
+    )
     # A restore of a cluster that has quorum takes a safety snapshot first.
     discards_live_data = assessment.has_quorum and candidate.method is RecoveryMethod.RESTORE and candidate.named
     return NewClusterSpec(

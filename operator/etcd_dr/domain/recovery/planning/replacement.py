@@ -405,7 +405,7 @@ class ReplacementSteps:
 
     def add_preflight(self) -> None:
         needed_bytes = {member.node: self._database_bytes + WAL_BYTES for member in self.members}
-        self._plan.add(steps.Preflight, node_bytes_needed=needed_bytes)
+        self._plan.add(steps.Preflight, node_bytes_needed=needed_bytes, database_bytes=self._database_bytes)
 
     def prepare_cluster(self) -> None:
         """Add the steps that back up the cluster and remove the members that would prevent others from joining."""

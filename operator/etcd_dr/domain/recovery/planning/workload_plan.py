@@ -107,6 +107,12 @@ def require_confirmed_impact(plan: Plan, actual: WorkloadImpact) -> None:
         )
 
 
+def endangers_more(impact: WorkloadImpact, *, than: WorkloadImpact) -> bool:
+    return bool(
+        _subjects(impact.edits) - _subjects(than.edits) or _subjects(impact.destroyed) - _subjects(than.destroyed)
+    )
+
+
 def _subjects(objects: Iterable[AffectedObject]) -> set[tuple[str, ...]]:
     return {(affected.etcd_prefix, affected.resource, affected.namespace, affected.name) for affected in objects}
 

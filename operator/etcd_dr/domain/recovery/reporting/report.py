@@ -265,7 +265,7 @@ def _count_discarded_revisions(plan: Plan, source_revision: object, final_revisi
     serving = {member.node for member in plan.facts.members if member.verdict == MemberVerdict.ANSWERS}
     if not serving or not serving <= final_revisions.keys():
         return None
-    return max(planned, max(int(final_revisions[node]) for node in serving) - source_revision)
+    return max(planned, max(map(int, final_revisions.values())) - source_revision)
 
 
 def _workload_tasks(workloads: WorkloadImpact | None, safety_snapshot: StepFacts) -> Iterator[str]:

@@ -3,7 +3,7 @@
 1. Lock the local workspace to exclude other processes, acquire the recovery lock in the store to exclude other
    machines, and save the plan.
 2. If etcd runs in a StatefulSet, block pod scheduling. Before the first step, check that the plan is still up to date.
-3. Execute or undo the steps (see `run_steps.py`).
+3. Execute or undo the steps (see `run_steps.py`). If the plan becomes stale before any data was moved, undo them.
 4. Write the final journal entry and the report, unblock pod scheduling and release the recovery lock.
 
 A run changes nothing unless the configured platform supports all of the steps that it would execute or undo.
@@ -13,7 +13,7 @@ If a run is interrupted, its journal and lock remain in the store, so another ma
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -27,8 +27,9 @@ from etcd_dr.domain.recovery.execution.journal import (
     RecoveryState,
     StepFacts,
 )
-from etcd_dr.domain.recovery.plan import Plan, PlanFacts
+from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.reporting.report import RecoveryReport, compose_report, report_markdown
+from etcd_dr.domain.recovery.steps import Disruption
 from etcd_dr.domain.text import escape_unprintable, format_count, format_timestamp
 from etcd_dr.errors import (
     Cancelled,
@@ -55,16 +56,13 @@ from etcd_dr.workflows.journal.lock import (
 )
 from etcd_dr.workflows.journal.store import JournalRecorder, OnEntry, require_plan
 from etcd_dr.workflows.recovery.execution.foreign_stores import mark_foreign_copies
+from etcd_dr.workflows.recovery.execution.gate import Gate, ReadPlanFacts
 from etcd_dr.workflows.recovery.execution.run_steps import execute_steps, find_steps_to_undo, undo_steps
 from etcd_dr.workflows.recovery.steps import source_data
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution, RecoveryPorts
 from etcd_dr.workflows.recovery.steps.handlers import check_platform_supports, describe_lasting_changes
 from etcd_dr.workflows.store_writes import STORE_FAILURES
 
-ReadPlanFacts = Callable[[], PlanFacts]
-_STALE_PLAN_GRACE_SECONDS = 10.0
-_MIN_STALE_PLAN_CHECKS = 2  # A single check can outlast the grace period if a node is unreachable.
-_POLL_INTERVAL_SECONDS = 1.0
 _UNBLOCK_TIMEOUT_SECONDS = 60.0
 _NEW_PLAN_HINT = hint("Nothing was changed. To create a new plan, run:", ShellCommand("etcd-dr restore"))
 
@@ -105,8 +103,10 @@ def run_plan(
             if state.is_terminal:
                 run.release()
             raise _already_started_error(plan.recovery_id, state)
-        run.start(read_facts)
-        return replace(run, execution=replace(run.execution, checked=checked or {})).execute()
+        checked_run = replace(run, execution=replace(run.execution, checked=checked or {}))
+        gate = Gate(checked_run.execution, read_facts)
+        checked_run.start(gate)
+        return checked_run.execute(gate, is_resumed=False)
 
 
 def resume_recovery(
@@ -134,13 +134,14 @@ def resume_recovery(
             raise _already_started_error(recovery_id, state)
         done = run.execution.recorder.progress.done
         check_platform_supports([step for step in plan.steps if step.id not in done], ports)
+        gate = Gate(run.execution, read_facts)
         if state is RecoveryState.NEW:
-            run.start(read_facts)
+            run.start(gate)
         else:
             run.check_digest()
             run.block_scheduling()
             run.execution.recorder.write(EntryKind.RESUMED, facts=run.origin_facts())
-        return run.execute()
+        return run.execute(gate, is_resumed=state is not RecoveryState.NEW)
 
 
 def read_recovery_outcome(recovery_id: str, journal: JournalStore) -> RecoveryOutcome:
@@ -179,10 +180,7 @@ def abort_recovery(
             )
         if state is not RecoveryState.ABORTED:
             check_platform_supports(find_steps_to_undo(run.execution), ports)
-            if state is not RecoveryState.ABORTING:
-                recorder.write(EntryKind.ABORTING, facts=run.origin_facts())
-            undo_steps(run.execution)
-            recorder.write(EntryKind.ABORTED)
+            run.undo()
         return run.finalize()
 
 
@@ -228,6 +226,13 @@ def _release_store_lock(recovery_id: str, ports: RecoveryPorts) -> None:
         failures = release_all_locks(archive, recovery_id)
         if len(failures) == len(archive.per_store):
             raise failures[0][1]
+
+
+def _can_abort_without_consent(execution: RecoveryExecution) -> bool:
+    """Return whether an abort would only delete prepared files and start the services that the recovery has stopped."""
+    if execution.position.disruption is Disruption.REPLACE:
+        return False
+    return all(step.can_become_stale or step.disruption is Disruption.STOP for step in find_steps_to_undo(execution))
 
 
 def _already_started_error(recovery_id: str, state: RecoveryState) -> UsageError:
@@ -323,7 +328,7 @@ class _RecoveryRun:
     execution: RecoveryExecution
     lock: AcquiredRecoveryLock | None
 
-    def start(self, read_facts: ReadPlanFacts) -> None:
+    def start(self, gate: Gate) -> None:
         """Check that the plan is still up to date, then write the first journal entry.
 
         Raises PlanStale if the cluster has changed. If the check fails or is canceled, the recovery lock is released
@@ -335,7 +340,11 @@ class _RecoveryRun:
         blocked_scheduling = False
         try:
             blocked_scheduling = self.block_scheduling()
-            changes = self._find_persistent_changes(read_facts)
+            gate.check_start()
+        except PlanStale as error:
+            self._abort_before_start(error.message, blocked_scheduling=blocked_scheduling)
+            next_step = hint(error.next_step, _NEW_PLAN_HINT)
+            raise PlanStale(error.message, subject=subject, next_step=next_step) from error
         except OwnerActive:  # The plan remains usable after the StatefulSet's owner is paused.
             self.release()
             raise
@@ -346,25 +355,8 @@ class _RecoveryRun:
             if isinstance(error, Cancelled):
                 raise Cancelled(error.message, subject=subject, next_step=_NEW_PLAN_HINT) from error
             raise
-        if changes:
-            message = f"the plan is out of date: {'; '.join(changes)}"
-            self._abort_before_start(message, blocked_scheduling=blocked_scheduling)
-            raise PlanStale(message, subject=subject, next_step=_NEW_PLAN_HINT)
         facts = {"plan_digest": str(plan.digest), **self.origin_facts()}
         self.execution.recorder.write(EntryKind.BEGUN, detail=plan.chosen.summary, facts=facts)
-
-    def _find_persistent_changes(self, read_facts: ReadPlanFacts) -> tuple[str, ...]:
-        clock = self.execution.context.clock
-        checks = 0
-        started_at = clock.monotonic()
-        while True:
-            changes = self.execution.plan.facts.describe_changes(read_facts())
-            checks += 1
-            if not changes or (
-                checks >= _MIN_STALE_PLAN_CHECKS and clock.monotonic() - started_at >= _STALE_PLAN_GRACE_SECONDS
-            ):
-                return changes
-            self.execution.ports.pause(_POLL_INTERVAL_SECONDS)
 
     def block_scheduling(self) -> bool:
         """Keep the platform from starting members automatically. No-op if the plan affects no nodes.
@@ -400,10 +392,51 @@ class _RecoveryRun:
                 ),
             )
 
-    def execute(self) -> RecoveryOutcome:
-        execute_steps(self.execution)
+    def execute(self, gate: Gate, *, is_resumed: bool) -> RecoveryOutcome:
+        try:
+            execute_steps(self.execution, gate, is_resumed=is_resumed)
+        except PlanStale as error:
+            raise self._end_stale_run(error) from error
         self.execution.recorder.write(EntryKind.FINISHED)
         return self.finalize()
+
+    def undo(self, *, reason: str = "") -> None:
+        recorder = self.execution.recorder
+        if recorder.progress.state is not RecoveryState.ABORTING:
+            recorder.write(EntryKind.ABORTING, detail=reason, facts=self.origin_facts())
+        undo_steps(self.execution)
+        recorder.write(EntryKind.ABORTED, detail=reason)
+
+    def _end_stale_run(self, error: PlanStale) -> PlanStale:
+        """Abort the recovery if that only starts what it has stopped. Otherwise, the user decides."""
+        execution = self.execution
+        if _can_abort_without_consent(execution):
+            has_stopped = execution.position.disruption is Disruption.STOP
+            self.undo(reason=error.message)
+            for warning in self.finalize().warnings:
+                execution.ports.warn(warning)
+            next_step = hint(
+                "The recovery was aborted, and has not replaced any data.",
+                "The services that it had stopped were started again." if has_stopped else "",
+                error.next_step,
+                "If the cluster still needs a recovery, create a new plan:",
+                ShellCommand("etcd-dr restore"),
+            )
+        else:
+            execution.recorder.write(EntryKind.STOPPED, detail=error.message)
+            next_step = hint(
+                "The recovery is unfinished, and has not acted on this change.",
+                error.next_step,
+                "Check the current state of the cluster:",
+                ShellCommand("etcd-dr recover assess"),
+                "To end the recovery, run the following command. It states what would be lost before it asks:",
+                ShellCommand(f"etcd-dr recover abort {execution.recovery_id}"),
+                "If the change was not intended, revert it and resume the recovery:",
+                ShellCommand(f"etcd-dr recover resume {execution.recovery_id}"),
+            )
+        state = execution.recorder.progress.state.value
+        subject = f"recovery {execution.recovery_id}"
+        return PlanStale(error.message, subject=subject, next_step=next_step, context={"state": state})
 
     def finalize(self) -> RecoveryOutcome:
         """Write the report, delete temporary files and release the recovery lock. This method is idempotent."""

@@ -5,17 +5,17 @@
   later steps and to the report.
 - Cancellation is checked between steps and while a step is waiting.
 - Local files may be missing if the recovery started on another machine. They are recreated as needed.
-- If a recovery is resumed before it has stopped anything, its preparation is repeated, because the old cluster has
-  kept running.
+- Every phase must pass the gate (`gate.py`), which can make earlier steps pending again.
 - On resume, etcd is restarted if an earlier step started it and it has since exited, because some service managers give
   up after repeated failures.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import nullcontext
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from itertools import groupby
+from typing import Any
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.recovery.execution.journal import EntryKind, StepFacts
@@ -24,7 +24,8 @@ from etcd_dr.domain.recovery.steps import (
     AcceptClusterId,
     AwaitMembersStep,
     BuildData,
-    CheckNewWrites,
+    Disruption,
+    FenceWriters,
     FetchSnapshot,
     FetchSurvivor,
     ManualStep,
@@ -32,31 +33,68 @@ from etcd_dr.domain.recovery.steps import (
     ProtectWorkloads,
     StageData,
     StartEtcd,
+    StopEtcd,
     TakeSnapshot,
     UploadSource,
-    VerifyClusterStep,
 )
 from etcd_dr.domain.text import format_count
-from etcd_dr.errors import Cancelled, EtcdDrError, HandsNeeded, PlanStale, StepFailed, StoreError
+from etcd_dr.errors import Busy, Cancelled, EtcdDrError, FileUnreadable, HandsNeeded, PlanStale, StepFailed, StoreError
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.workflows.recovery.execution.gate import Gate, mark_stale
 from etcd_dr.workflows.recovery.steps import data_directories, node_steps, source_data
+from etcd_dr.workflows.recovery.steps.disk_budget import is_out_of_space, release_prepared_data
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.steps.handlers import step_handlers
-from etcd_dr.workflows.recovery.steps.new_writes import is_preparing
 from etcd_dr.workflows.recovery.steps.platform import PlatformSteps
 
-_PREPARATION = UploadSource | CheckNewWrites | TakeSnapshot | ProtectWorkloads | BuildData | StageData
 
-
-def execute_steps(execution: RecoveryExecution) -> None:
-    """Execute all pending steps. Raises StepFailed, HandsNeeded, Cancelled or Busy."""
-    pending = _pending_step_ids(execution)
-    phases = _group_by_phase([step for step in execution.plan.steps if step.id in pending])
+def execute_steps(execution: RecoveryExecution, gate: Gate, *, is_resumed: bool) -> None:
+    """Execute all pending steps. Raises PlanStale, StepFailed, HandsNeeded, Cancelled or Busy."""
     scope = PlatformSteps.for_platform(execution.plan.platform).phase_scope(execution)
+    phases = _admitted_phases(execution, gate, is_resumed=is_resumed)
     for is_enclosed, group in groupby(phases, key=lambda phase: phase[0].phase in scope.phases):
         with scope.enter() if is_enclosed else nullcontext():
             for phase in group:
                 _run_phase(phase, execution)
+
+
+def _admitted_phases(execution: RecoveryExecution, gate: Gate, *, is_resumed: bool) -> Iterator[list[PlanStep]]:
+    """Yield each phase after the gate has admitted it. The caller runs a phase before it requests the next one."""
+    if is_resumed:
+        with _reporting_gate_errors(execution):
+            gate.check_resume()
+    pending = _with_lost_inputs(_unfinished_step_ids(execution) | _revoked_step_ids(execution), execution)
+    while pending:
+        phase = _group_by_phase([step for step in execution.plan.steps if step.id in pending])[0]
+        with _reporting_gate_errors(execution):
+            is_admitted = gate.admit(phase)
+        if is_admitted:
+            yield phase
+            pending -= {step.id for step in phase}
+        else:
+            pending = _with_lost_inputs(pending | _unfinished_step_ids(execution), execution)
+
+
+@contextmanager
+def _reporting_gate_errors(execution: RecoveryExecution) -> Iterator[None]:
+    """Record why the gate could not observe the cluster, and raise an error from which the recovery can be resumed."""
+    try:
+        execution.context.raise_if_cancelled()
+        yield
+    except (PlanStale, Busy):
+        raise
+    except Cancelled as error:
+        raise _record_interruption(execution, undo=False) from error
+    except EtcdDrError as error:
+        message = f"the check before the next step failed: {error}"
+        execution.recorder.write(EntryKind.STOPPED, detail=message)
+        next_step = execution.position.pending[0]
+        raise StepFailed(
+            message,
+            subject=f"recovery {execution.recovery_id}",
+            next_step=hint(error.next_step, _resume_or_abort_hint(execution, undo=False)),
+            context=_failure_context(next_step, error, execution),
+        ) from error
 
 
 def undo_steps(execution: RecoveryExecution) -> None:
@@ -76,27 +114,42 @@ def _group_by_phase(steps: Sequence[PlanStep]) -> list[list[PlanStep]]:
     return [list(group) for _, group in groupby(steps, key=lambda step: step.phase)]
 
 
-def _pending_step_ids(execution: RecoveryExecution) -> set[str]:
-    """Return the IDs of unfinished steps, and of steps that must be rerun because their results were lost."""
+def _unfinished_step_ids(execution: RecoveryExecution) -> set[str]:
+    return {step.id for step in execution.position.pending}
+
+
+def _revoked_step_ids(execution: RecoveryExecution) -> set[str]:
+    """Return the IDs of the finished steps whose effect on a service may have ended during an interruption."""
+    position = execution.position
+    if position.plan.expected is not None and position.will_remove_data:
+        return {step.id for step in position.done if isinstance(step, FenceWriters | StopEtcd)}
+    if any(isinstance(step, AwaitMembersStep) for step in position.pending):
+        started = [step for step in position.done if isinstance(step, StartEtcd)]
+        return {step.id for step in started if node_steps.inspect_if_exited(step.node, execution) is not None}
+    return set()
+
+
+def _with_lost_inputs(pending: set[str], execution: RecoveryExecution) -> set[str]:
+    """Add the IDs of the steps that must run again, because a pending step needs their local files."""
     steps = execution.plan.steps
-    done = execution.recorder.progress.done
-    pending = {step.id for step in steps if step.id not in done}
-    if is_preparing(execution):
-        pending |= {step.id for step in steps if isinstance(step, _PREPARATION)}
-    unplaced = {step.installed_member for step in steps if step.installed_member and step.id in pending}
-    builds = [step for step in steps if isinstance(step, BuildData)]
-    pending |= {
-        step.id for step in builds if step.member in unplaced and not data_directories.is_built(step, execution)
-    }
+    members = _members_without_staged_data(pending, execution)
+    builds = [step for step in steps if isinstance(step, BuildData) and step.member in members]
+    pending = pending | {step.id for step in builds if not data_directories.is_built(step, execution)}
     if any(step.reads_source and step.id in pending for step in steps):
         source_steps = (step for step in steps if isinstance(step, FetchSnapshot | FetchSurvivor | ProtectWorkloads))
         finished = [step for step in source_steps if step.id not in pending]
         if finished and not source_data.is_fetched(finished[-1], execution):
             pending |= {step.id for step in finished}
-    if any(isinstance(step, AwaitMembersStep) and step.id in pending for step in steps):
-        started = [step for step in steps if isinstance(step, StartEtcd) and step.id in done]
-        pending |= {step.id for step in started if node_steps.inspect_if_exited(step.node, execution) is not None}
     return pending
+
+
+def _members_without_staged_data(pending: set[str], execution: RecoveryExecution) -> set[str]:
+    steps = execution.plan.steps
+    staged = {step.member for step in steps if isinstance(step, StageData) and step.id not in pending}
+    for entry in execution.recorder.entries:
+        if entry.kind is EntryKind.FAILED and entry.facts.get("error_code") == FileUnreadable.code:
+            staged.discard(execution.plan.step(entry.step).installed_member)  # Someone has deleted the staged data.
+    return {step.installed_member for step in steps if step.installed_member and step.id in pending} - staged
 
 
 def _run_phase(steps: Sequence[PlanStep], execution: RecoveryExecution, *, undo: bool = False) -> None:
@@ -121,6 +174,8 @@ def _run_phase(steps: Sequence[PlanStep], execution: RecoveryExecution, *, undo:
     failed = [(step, error) for step, error in errors if not isinstance(error, Cancelled | HandsNeeded)]
     if failed:
         step, error = failed[0]
+        if not undo and any(is_out_of_space(error) for _, error in failed):
+            _release_disk_space(execution)
         raise _step_failed_error(step, error, execution, other_failures=len(failed) - 1, undo=undo) from error
     for step, error in errors:
         if isinstance(error, HandsNeeded):
@@ -128,6 +183,15 @@ def _run_phase(steps: Sequence[PlanStep], execution: RecoveryExecution, *, undo:
             raise error
     if errors or cancellation.is_cancelled:
         raise _record_interruption(execution, undo=undo)
+
+
+def _release_disk_space(execution: RecoveryExecution) -> None:
+    """Delete the prepared data after a disk has filled up, because the running etcd may need that disk."""
+    position = execution.position
+    if position.disruption < Disruption.STOP:
+        prepared = [step for step in position.done if isinstance(step, UploadSource | BuildData | StageData)]
+        mark_stale(prepared, execution, reason="a disk is full")
+        release_prepared_data(execution)
 
 
 def run_step(step: PlanStep, execution: RecoveryExecution, *, undo: bool = False) -> EtcdDrError | None:
@@ -142,7 +206,7 @@ def run_step(step: PlanStep, execution: RecoveryExecution, *, undo: bool = False
     intent = EntryKind.UNDO_INTENT if undo else EntryKind.INTENT
     done = EntryKind.UNDONE if undo else EntryKind.DONE
     recorder.write(intent, step=step, detail=step.undo if undo and step.undo else step.title)
-    if (checked := execution.checked.get(step.id)) is not None:
+    if (checked := execution.checked.get(step.id)) is not None and step.id not in recorder.progress.facts:
         recorder.write(done, step=step, seconds=checked.seconds, facts=checked.facts)
         return None
     started_at = clock.monotonic()
@@ -189,8 +253,7 @@ def _step_failed_error(
             "If the store remains unavailable, continue without it:",
             ShellCommand(f"etcd-dr recover resume {execution.recovery_id} --no-store-writes"),
         )
-    is_permanent = isinstance(error, PlanStale) or any(fault in error.context for fault in DataFault)
-    if is_permanent:  # Resuming would find the same fault again.
+    if any(fault in error.context for fault in DataFault):  # Resuming would find the same fault again.
         advice = hint(
             "Abort this recovery, then create a new plan. The new plan takes this failure into account:",
             ShellCommand(f"etcd-dr recover abort {execution.recovery_id}"),
@@ -202,22 +265,18 @@ def _step_failed_error(
         f"step {step.id} failed{node_suffix}{others_suffix}: {error}",
         subject=f"recovery {execution.recovery_id}",
         next_step=advice,
-        context={
-            "step": step.id,
-            "node": step.node or None,
-            "error_code": error.code,
-            "is_verified": _is_verified(execution),
-            **error.context,
-        },
+        context=_failure_context(step, error, execution),
     )
 
 
-def _is_verified(execution: RecoveryExecution) -> bool:
-    """Return whether the recovered cluster has passed verification.
-
-    Steps that fail after the verification do not affect the cluster's data.
-    """
-    return execution.facts_of(VerifyClusterStep) is not None
+def _failure_context(step: PlanStep, error: EtcdDrError, execution: RecoveryExecution) -> dict[str, Any]:
+    return {
+        "step": step.id,
+        "node": step.node or None,
+        "error_code": error.code,
+        "is_verified": execution.position.is_verified,
+        **error.context,
+    }
 
 
 def _describe_kubernetes(execution: RecoveryExecution) -> str:
@@ -237,9 +296,11 @@ def _resume_or_abort_hint(execution: RecoveryExecution, *, undo: bool) -> str:
     if undo:
         return hint("To continue the abort, run:", abort_command)
     resume_hint = hint("To resume the recovery, run:", ShellCommand(f"etcd-dr recover resume {execution.recovery_id}"))
-    state = "The recovery has not stopped etcd or replaced any data." if is_preparing(execution) else ""
+    position = execution.position
+    is_preparing = position.disruption is Disruption.NONE and execution.plan.expected is not None
+    state = "The recovery has not stopped etcd or replaced any data." if is_preparing else ""
     abort_advice = "To abort the recovery, run:"
-    if _is_verified(execution):
+    if position.is_verified:
         state = (
             f"etcd has been verified and is serving requests{_describe_kubernetes(execution)}. The remaining steps do "
             "not affect its data."

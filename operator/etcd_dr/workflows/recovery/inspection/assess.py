@@ -269,6 +269,8 @@ def assess_cluster(
         member_faults=find_member_faults(past_recoveries),
         foreign_catalogs=foreign_catalogs,
         live_api_servers=reader.read_api_servers(ports, view),
+        recovered_revision=max((recovery.served_revision for recovery in past_recoveries), default=0),
+        is_for_existing_plan=moves is not None,
     )
     gathered = reader.assign_addresses(gathered, moves or {})
     gathered, assessment = reader.assess_with_member_data(ports, gathered)

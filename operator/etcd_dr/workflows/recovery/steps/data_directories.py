@@ -31,12 +31,32 @@ from etcd_dr.ports.programs import MemberRestoreRequest
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.steps.source_data import early_copy_paths, planned_bump, source_file
 
+MIN_REVISION_FACT = "min_revision"
+"""The fact with which the executor increases the bump. The new cluster starts at or above this revision."""
+
 
 def _effective_bump(execution: RecoveryExecution, planned: int) -> int:
     """Return the revision bump from the journal, or `planned` if the journal predates that field."""
     facts = (execution.facts_of(FetchSnapshot, FetchSurvivor) or {}) | (execution.facts_of(CheckNewWrites) or {})
-    bump = facts.get("bump_revision")
-    return bump if isinstance(bump, int) else planned
+    recorded = facts.get("bump_revision")
+    bump = recorded if isinstance(recorded, int) else planned
+    min_revision = _min_revision(execution)
+    return max(bump, min_revision - _integer_fact(facts, "last_record")) if min_revision else bump
+
+
+def _min_revision(execution: RecoveryExecution) -> int:
+    return max((int(entry.facts.get(MIN_REVISION_FACT) or 0) for entry in execution.recorder.entries), default=0)
+
+
+def starting_revision(execution: RecoveryExecution) -> int | None:
+    """Return the revision at which the new cluster will start, or None if the plan does not bump the revision."""
+    bump = planned_bump(execution)
+    source = execution.plan.source
+    if not bump or source is None:
+        return None
+    if (fetched := execution.facts_of(FetchSnapshot, FetchSurvivor)) is not None:
+        return _integer_fact(fetched, "last_record") + _effective_bump(execution, bump)
+    return max((source.revision or 0) + bump, _min_revision(execution))
 
 
 def check_restore_tool(execution: RecoveryExecution) -> StepFacts:

@@ -19,6 +19,7 @@ from typing import ClassVar, TypeVar
 
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.recovery.execution.journal import JournalEntry, StepFacts
+from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import ManualStep, PlanStep
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
@@ -179,8 +180,12 @@ class SharedRestore:
 
     def __init__(self) -> None:
         self._mutex = threading.Lock()
-        self._verified: list[tuple[Path, StepFacts]] = []
         self._restore_lock = threading.Lock()
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget the database, so that it can be built again. No step may be running."""
+        self._verified: list[tuple[Path, StepFacts]] = []
         self._restored: Path | None = None
         self._has_failed = False
 
@@ -237,6 +242,12 @@ class RecoveryExecution:
     shared_restore: SharedRestore = field(default_factory=SharedRestore)
     has_failed: threading.Event = field(default_factory=threading.Event)
     """Set when a step of this run fails, so that no step of the same phase keeps waiting for it."""
+    final_revisions: dict[str, int] = field(default_factory=dict)
+    """The revision at which each member of the old cluster has stopped, by node."""
+
+    @property
+    def position(self) -> RecoveryPosition:
+        return RecoveryPosition(self.plan, self.recorder.progress)
 
     @property
     def recovery_id(self) -> str:

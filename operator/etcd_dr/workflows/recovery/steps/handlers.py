@@ -18,7 +18,6 @@ from etcd_dr.workflows.recovery.steps import (
     data_directories,
     manual_step,
     member_steps,
-    new_writes,
     node_steps,
     preflight,
     restored_keys,
@@ -43,7 +42,7 @@ _HANDLERS = (
     handler(steps.ProtectWorkloads, workload_step.protect_workloads),
     handler(steps.BuildData, data_directories.build_data),
     handler(steps.UploadSource, staging_steps.upload_source, undo=staging_steps.discard_staged),
-    handler(steps.CheckNewWrites, new_writes.check_new_writes),
+    handler(steps.CheckNewWrites, lambda _step, _execution: {}),
     handler(steps.StageData, staging_steps.stage_data, undo=staging_steps.discard_staged),
     # Stopping and starting etcd, and replacing its files
     handler(steps.FenceWriters, node_steps.fence_writers, undo=node_steps.lift_fence, requires=FencingNode),
@@ -108,13 +107,16 @@ def describe_lasting_changes(execution: RecoveryExecution) -> list[str]:
     """Return a warning for each change that an abort has not undone."""
     warnings: AbortWarnings = {
         steps.AcceptClusterId: "The old and new cluster IDs both remain registered in the store. No action is needed.",
-        steps.TakeSnapshot: (
-            "If a snapshot of the new cluster was saved, it remains in the store, and etcd-dr may report its data as "
-            "missing. Restoring that snapshot would repeat the aborted recovery."
-        ),
         steps.RestoreControlPlaneFiles: "Control-plane files that the recovery restored remain on the nodes.",
         **PlatformSteps.for_platform(execution.plan.platform).abort_warnings,
         steps.LiftFence: STALE_CLIENTS_WARNING,
         steps.RemoveMemberStep: "Removed members do not rejoin the cluster automatically.",
     }
-    return list(dict.fromkeys(text for step_type, text in warnings.items() if execution.has_started(step_type)))
+    texts = [text for step_type, text in warnings.items() if execution.has_started(step_type)]
+    snapshots = (step for step in execution.started_steps() if isinstance(step, steps.TakeSnapshot))
+    if execution.plan.expected is not None and any(step != execution.plan.safety_snapshot_step for step in snapshots):
+        texts.append(
+            "If a snapshot of the new cluster was saved, it remains in the store, and etcd-dr may report its data as "
+            "missing. Restoring that snapshot would repeat the aborted recovery."
+        )
+    return list(dict.fromkeys(texts))

@@ -10,7 +10,7 @@ from functools import partial
 
 from etcd_dr.domain.changes.change_log import RestorePoint
 from etcd_dr.domain.recovery.planning.source_choice import end_of_log
-from etcd_dr.domain.recovery.steps import ComparedMember, ProtectWorkloads
+from etcd_dr.domain.recovery.steps import ComparedMember, ProtectWorkloads, StopEtcd
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.text import format_timestamp
 from etcd_dr.errors import EtcdError
@@ -57,7 +57,7 @@ def list_newer_states(
             is_current=member.is_current,
         )
         for member in members
-        if member.revision >= revision
+        if member.is_current or member.revision >= revision
     ]
     yield from (state for state in states if state.is_current)
     others = [*(state for state in states if not state.is_current), *_stored_states(execution, revision)]
@@ -93,7 +93,8 @@ def _download_stored(point: RestorePoint, execution: RecoveryExecution, file: Pa
 
 
 def _download_member(member: ComparedMember, execution: RecoveryExecution, file: PartialFile, write: _Write) -> None:
-    if member.is_current and member.endpoint:  # The file of a member that accepts writes cannot be copied reliably.
+    may_accept_writes = member.is_current and execution.facts_of(StopEtcd, node=member.node) is None
+    if may_accept_writes and member.endpoint:  # The file of such a member cannot be copied reliably.
         _stream_member(member, execution, write)
         return
     if member.endpoint:

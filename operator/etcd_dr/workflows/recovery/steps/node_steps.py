@@ -26,7 +26,6 @@ from etcd_dr.ports.control_plane import POD_NOT_STARTED
 from etcd_dr.workflows.control_plane_files import read_control_plane_files
 from etcd_dr.workflows.recovery.steps.data_directories import built_directory
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.steps.new_writes import check_final_revision
 from etcd_dr.workflows.recovery.steps.node_transfers import download_from_node
 from etcd_dr.workflows.recovery.steps.staging_steps import fetch_on_node
 from etcd_dr.workflows.snapshots.catalog import read_catalog
@@ -79,18 +78,22 @@ def stop_etcd(step: steps.StopEtcd, execution: RecoveryExecution) -> StepFacts:
 
 
 def undo_stop_etcd(step: steps.StopEtcd, execution: RecoveryExecution) -> StepFacts:
-    """Restore etcd's original launch settings, and start etcd if it was running before the recovery."""
+    """Restore etcd's original launch settings, and start etcd if it was running before the recovery or the abort."""
     was_running = revert_launch_settings(step.node, execution)
     return {"started": was_running and start_etcd_as_before(step.node, execution)}
 
 
 def revert_launch_settings(name: str, execution: RecoveryExecution) -> bool:
-    """Stop etcd and restore its launch settings. Return whether etcd was running before the recovery."""
+    """Stop etcd and restore its launch settings. Return whether etcd should run after an abort.
+
+    That is the case if it ran before the recovery, or if someone has started it since the recovery stopped it.
+    """
     node = execution.node(name)
     deadline = execution.limits.node_deadline
+    is_running = node.is_etcd_running(deadline=deadline)
     was_running = node.stop_etcd(recovery_id=execution.recovery_id, deadline=deadline)
     node.restore_launch_settings(recovery_id=execution.recovery_id, deadline=deadline)
-    return was_running
+    return was_running or is_running
 
 
 def start_etcd_as_before(name: str, execution: RecoveryExecution, *, tolerated_reasons: Sequence[str] = ()) -> bool:
@@ -111,8 +114,10 @@ def set_data_aside(step: steps.SetDataAside, execution: RecoveryExecution) -> St
     node = execution.node(step.node)
     deadline = execution.limits.node_deadline
     node.stop_etcd(recovery_id=execution.recovery_id, deadline=deadline)
-    facts = check_final_revision(step.node, execution)
-    return facts | {"aside": node.set_data_aside(recovery_id=execution.recovery_id, deadline=deadline)}
+    facts: StepFacts = {"aside": node.set_data_aside(recovery_id=execution.recovery_id, deadline=deadline)}
+    if step.node in execution.final_revisions:  # The report counts the lost writes from this revision.
+        facts["final_revision"] = execution.final_revisions[step.node]
+    return facts
 
 
 def revert_data(step: steps.SetDataAside | steps.PlaceData, execution: RecoveryExecution) -> StepFacts:
@@ -120,7 +125,15 @@ def revert_data(step: steps.SetDataAside | steps.PlaceData, execution: RecoveryE
     node = execution.node(step.node)
     limits = execution.limits
     node.stop_etcd(recovery_id=execution.recovery_id, deadline=limits.node_deadline)
-    return {"put_back": node.revert_data(recovery_id=execution.recovery_id, deadline=limits.copy_deadline(0))}
+    has_served = isinstance(step, steps.PlaceData) and execution.has_started(steps.StartEtcd)
+    facts = _read_served_revision(step.node, execution) if has_served else {}
+    return facts | {"put_back": node.revert_data(recovery_id=execution.recovery_id, deadline=limits.copy_deadline(0))}
+
+
+def _read_served_revision(name: str, execution: RecoveryExecution) -> StepFacts:
+    """Record how far the new cluster has advanced, so that the next recovery starts above that revision."""
+    data = execution.node(name).inspect(deadline=execution.limits.node_deadline).data
+    return {"served_revision": data.peek.revision} if data is not None and data.peek is not None else {}
 
 
 def install_data(step: steps.PlaceData, execution: RecoveryExecution) -> StepFacts:

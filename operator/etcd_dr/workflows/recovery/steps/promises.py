@@ -21,7 +21,7 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.steps.platform import target_cluster_id
 
-_OLD_MEMBER_TIMEOUT_SECONDS = 2.0
+OLD_MEMBER_TIMEOUT_SECONDS = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +115,7 @@ def check_no_second_cluster(verified_endpoints: Collection[str], execution: Reco
     def read_status(endpoint: str) -> MemberStatus | None:
         try:
             with execution.member(endpoint) as member:
-                return member.status(deadline=_OLD_MEMBER_TIMEOUT_SECONDS)
+                return member.status(deadline=OLD_MEMBER_TIMEOUT_SECONDS)
         except EtcdError:
             return None
 
@@ -124,6 +124,10 @@ def check_no_second_cluster(verified_endpoints: Collection[str], execution: Reco
     serving = [
         url for url, status in statuses.items() if status and status.leader_id and status.cluster_id != cluster_id
     ]
+    raise_if_old_members_serve(serving, execution)
+
+
+def raise_if_old_members_serve(serving: Sequence[str], execution: RecoveryExecution) -> None:
     if serving:
         raise VerificationFailed(
             f"another etcd cluster is accepting writes at {', '.join(serving)}",

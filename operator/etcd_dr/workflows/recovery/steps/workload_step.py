@@ -3,7 +3,7 @@
 - No client can see the data without the edits, because they precede the data directories. This also holds on Talos,
   where the clients cannot be stopped. An abort discards the edits together with the new cluster.
 - The step compares the states again, because the cluster has kept running since the plan was shown.
-- All members must get the same data, so a step that is repeated after the cluster was stopped uses the earlier edits.
+- All members must get the same data, so a repeated step uses the earlier edits unless the gate has marked them stale.
   They can contain pod specifications, so the journal has them encrypted like a snapshot.
 """
 
@@ -12,6 +12,7 @@ from __future__ import annotations
 import hashlib
 from base64 import b64decode, b64encode
 from collections.abc import Sequence
+from itertools import takewhile
 from pathlib import Path
 
 from pydantic import TypeAdapter
@@ -22,15 +23,15 @@ from etcd_dr.boltdb.records import NewRecords
 from etcd_dr.domain.changes.payload import PayloadWriter, parse_payload
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.protobuf import encode_field
-from etcd_dr.domain.recovery.execution.journal import MAX_ENTRY_BYTES, StepFacts
-from etcd_dr.domain.recovery.planning.workload_plan import require_confirmed_impact
+from etcd_dr.domain.recovery.execution.journal import MAX_ENTRY_BYTES, STALE_FACT, EntryKind, StepFacts
+from etcd_dr.domain.recovery.planning.workload_plan import endangers_more, require_confirmed_impact
 from etcd_dr.domain.recovery.steps import FetchSnapshot, ProtectWorkloads
 from etcd_dr.domain.snapshots.manifest import StageFacts
+from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.errors import ConfigError, FileUnreadable, RecoveryError, VerificationFailed
 from etcd_dr.workflows.recovery.steps.compare_workloads import compare_workloads
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.steps.new_writes import is_preparing
-from etcd_dr.workflows.recovery.steps.source_data import describe_edited_source, source_file
+from etcd_dr.workflows.recovery.steps.source_data import describe_edited_source, is_fetched, source_file
 
 _MAX_FACT_BYTES = MAX_ENTRY_BYTES // 3  # An entry has two large facts, which grow when they are encoded.
 
@@ -38,7 +39,7 @@ _MAX_FACT_BYTES = MAX_ENTRY_BYTES // 3  # An entry has two large facts, which gr
 def protect_workloads(step: ProtectWorkloads, execution: RecoveryExecution) -> StepFacts:
     fetched = execution.facts_of(FetchSnapshot) or {}
     facts = execution.recorder.progress.facts.get(step.id)
-    if facts is None or is_preparing(execution):
+    if facts is None or _is_marked_stale(step, execution):
         comparison = compare_workloads(step, execution)
         require_confirmed_impact(execution.plan, comparison.impact)
         facts = {"workloads": comparison.impact.limited_to(_MAX_FACT_BYTES).model_dump_json()}
@@ -48,6 +49,19 @@ def protect_workloads(step: ProtectWorkloads, execution: RecoveryExecution) -> S
         return facts | fetched
     _append_revision(_load_edits(facts, execution), fetched, execution)
     return facts | describe_edited_source(execution)
+
+
+def _is_marked_stale(step: ProtectWorkloads, execution: RecoveryExecution) -> bool:
+    entries = (entry for entry in reversed(execution.recorder.entries) if entry.step == step.id)
+    return any(STALE_FACT in entry.facts for entry in takewhile(lambda e: e.kind is not EntryKind.DONE, entries))
+
+
+def is_protection_stale(step: ProtectWorkloads, execution: RecoveryExecution) -> bool:
+    """Return whether more objects are endangered than when the step ran. Without the edited database, assume so."""
+    if not is_fetched(step, execution):
+        return True
+    earlier = WorkloadImpact.model_validate_json(str(execution.recorder.progress.facts[step.id]["workloads"]))
+    return endangers_more(compare_workloads(step, execution).impact, than=earlier)
 
 
 def _edits_file(execution: RecoveryExecution) -> Path:
