@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import itertools
 import os
 import shutil
 import signal
@@ -15,15 +16,16 @@ from pathlib import Path
 
 from real.peers.local_cluster import preferred_etcd_binaries
 from robustness.environment import Settings
-from robustness.program import cancellation
-from robustness.rounds import RoundResult, run_round
+from robustness.program import cancellation, find_source_directory
+from robustness.rounds import RoundResult, is_event_round, run_round
 
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="robustness", description="Test recoveries from random disasters.")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--rounds", type=int, default=20, help="run the rounds from 1 to this number")
+    parser.add_argument("--rounds", type=int, default=20, help="the number of rounds")
     parser.add_argument("--round", type=int, nargs="+", help="run only the rounds with these numbers")
+    parser.add_argument("--only-events", action="store_true", help="run only rounds with an event during a recovery")
     parser.add_argument("--jobs", type=int, default=2, help="the number of parallel rounds")
     parser.add_argument("--etcd", type=Path, help="the etcd program (default: the newest installed 3.5)")
     parser.add_argument("--keep-going", action="store_true", help="continue after a failed round")
@@ -34,6 +36,11 @@ def parse_arguments() -> argparse.Namespace:
     if arguments.rounds < 1:
         parser.error("--rounds must be at least 1")
     return arguments
+
+
+def select_rounds(arguments: argparse.Namespace) -> list[int]:
+    numbers = (number for number in itertools.count(1) if is_event_round(number) or not arguments.only_events)
+    return arguments.round or list(itertools.islice(numbers, arguments.rounds))
 
 
 def format_failure(result: RoundResult) -> str:
@@ -78,7 +85,8 @@ def main() -> int:
         if not arguments.keep_transcripts:
             shutil.rmtree(result.transcript.parent)
 
-    numbers = arguments.round or range(1, arguments.rounds + 1)
+    numbers = select_rounds(arguments)
+    print(f"Testing {find_source_directory()} with {settings.etcd}", flush=True)
     with ThreadPoolExecutor(max(1, arguments.jobs)) as pool:
         try:
             for future in as_completed([pool.submit(run, number) for number in numbers]):

@@ -86,6 +86,14 @@ class Member:
         return self.send_signal(None)
 
     @property
+    def pid(self) -> int | None:
+        process = find_process(etcd_data_dir_matcher(self.data_dir))
+        if process is None:
+            return None
+        with process:
+            return process.pid
+
+    @property
     def is_frozen(self) -> bool:
         try:
             return self._frozen is not None and self._frozen.status() == psutil.STATUS_STOPPED
@@ -133,6 +141,15 @@ class Member:
             except (OSError, http.client.HTTPException):
                 return None
 
+    def read_status(self) -> dict[str, Any]:
+        """Return the member's status as soon as it knows a leader."""
+
+        def read_with_leader() -> dict[str, Any] | None:
+            status = self.call("maintenance/status", {})
+            return status if status and "leader" in status else None
+
+        return wait_for(read_with_leader, f"{self.name} to know a leader")
+
     def read(self, *, needs_quorum: bool = True) -> Response | None:
         request = {"key": encode(PREFIX), "range_end": encode(PREFIX + b"\xff"), "serializable": not needs_quorum}
         response = self.call("kv/range", request)
@@ -149,9 +166,9 @@ class Cluster:
         self._etcd = etcd
         self.quorum = len(names) // 2 + 1
         for member in self.members:
-            self.set_command(member, state="new")
+            self._set_command(member, self.members, state="new")
 
-    def set_command(self, member: Member, *, state: str) -> None:
+    def _set_command(self, member: Member, peers: list[Member], *, state: str) -> None:
         member.command = [
             str(self._etcd),
             f"--name={member.name}",
@@ -160,13 +177,41 @@ class Cluster:
             f"--advertise-client-urls={member.url}",
             f"--listen-peer-urls={member.peer_url}",
             f"--initial-advertise-peer-urls={member.peer_url}",
-            f"--initial-cluster={','.join(f'{peer.name}={peer.peer_url}' for peer in self.members)}",
+            f"--initial-cluster={','.join(f'{peer.name}={peer.peer_url}' for peer in peers)}",
             f"--initial-cluster-state={state}",
             f"--heartbeat-interval={ELECTION_SECONDS * 100:.0f}",
             f"--election-timeout={ELECTION_SECONDS * 1000:.0f}",
             "--logger=zap",
         ]
         member.set_accessible(True)
+
+    def add_member(self, port: int, *, peers: list[Member]) -> Member:
+        """Add a member on a new node to the cluster of `peers`, and wait until it serves."""
+        first = peers[0]
+        member = Member(f"m{port}", self.directory, first.address, port)
+
+        def is_added() -> bool:
+            first.call("cluster/member/add", {"peerURLs": [member.peer_url]})
+            return member.peer_url in str(first.call("cluster/member/list", {}))
+
+        wait_for(is_added, f"{member.name} to be added")
+        self._set_command(member, [*peers, member], state="existing")
+        self.members.append(member)
+        wait_for(lambda: member.read() if member.is_running else member.start(), f"{member.name} to join")
+        return member
+
+    def remove_member(self, member: Member, *, through: Member) -> None:
+        """Remove a member from etcd's member list, and stop it. Its node remains."""
+
+        def is_removed() -> bool:
+            listed = (through.call("cluster/member/list", {}) or {}).get("members", [])
+            ids = [entry["ID"] for entry in listed if member.peer_url in entry["peerURLs"]]
+            for member_id in ids:
+                through.call("cluster/member/remove", {"ID": member_id})
+            return bool(listed) and not ids
+
+        wait_for(is_removed, f"{member.name} to be removed")
+        member.kill()
 
     def __getitem__(self, name: str) -> Member:
         return next(member for member in self.members if member.name == name)

@@ -40,6 +40,15 @@ def _wipe(member: Member, random: Random) -> None:
         shutil.rmtree(path) if path.is_dir() else path.unlink()
 
 
+def _unmount(member: Member, random: Random) -> None:
+    member.data_dir.rename(_saved_disk(member))
+
+
+def mount(member: Member) -> None:
+    """Undo the fault `unmount`."""
+    _saved_disk(member).rename(member.data_dir)
+
+
 def _roll_back(member: Member, random: Random) -> None:
     shutil.rmtree(member.data_dir)
     _saved_disk(member).rename(member.data_dir)
@@ -79,6 +88,7 @@ def _truncate_wal(member: Member, random: Random) -> None:
 DISK_FAULTS = {
     "wipe": _wipe,
     "destroy": _wipe,
+    "unmount": _unmount,
     "roll-back": _roll_back,
     "flip-value": _flip_value,
     "damage-database": _damage_database,

@@ -41,9 +41,11 @@ class Environment:
     def read_journal(self, recovery_id: str) -> list[dict[str, Any]]:
         return [json.loads(path.read_text()) for path in self._journal_files(recovery_id)]
 
+    def journal_directory(self, recovery_id: str) -> Path:
+        return self.directory / "state" / CLUSTER_NAME / "recoveries" / recovery_id / "journal"
+
     def _journal_files(self, recovery_id: str) -> list[Path]:
-        journal = self.directory / "state" / CLUSTER_NAME / "recoveries" / recovery_id / "journal"
-        return sorted(journal.glob("[0-9]*.json"))
+        return sorted(self.journal_directory(recovery_id).glob("[0-9]*.json"))
 
 
 def create_config(directory: Path, cluster: Cluster, stores: list[Store], settings: Settings) -> dict[str, Any]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import subprocess
 import tempfile
 from collections.abc import Callable
 from datetime import timedelta
@@ -11,12 +10,13 @@ from itertools import count
 from pathlib import Path
 from random import Random
 
-from robustness.cluster import Cluster, Member, bootstrap
+from robustness.cluster import Cluster, Member
 from robustness.environment import Environment, create_config
 from robustness.ledger import expected_data
+from robustness.manual_restore import download_snapshot, restore_with_etcdutl
 from robustness.program import Program
 from robustness.properties import read_agreed_data
-from robustness.transcript import Violation, wait_for
+from robustness.transcript import Violation
 from robustness.workload import Workload
 
 _LOSS_CODES = ("data.older_than_snapshot", "cluster.began_anew")
@@ -56,36 +56,14 @@ class HarmlessLife:
             raise Violation("9-old-data", "the restore did not return the newest data")
 
     def grow(self) -> None:
-        cluster = self._env.cluster
-        first = self._members[0]
-        port = next(self._ports)
-        member = Member(f"m{port}", cluster.directory, first.address, port)
-
-        def is_added() -> bool:
-            first.call("cluster/member/add", {"peerURLs": [member.peer_url]})
-            return member.peer_url in str(first.call("cluster/member/list", {}))
-
-        wait_for(is_added, f"{member.name} to be added")
-        self._members.append(member)
-        cluster.set_command(member, state="existing")
-        wait_for(lambda: member.read() if member.is_running else member.start(), f"{member.name} to join")
+        self._env.cluster.add_member(next(self._ports), peers=self._members)
         self._update_config()
 
     def shrink(self) -> None:
         if len(self._members) == 1:
             self.grow()
         member = self._members.pop(0)
-        remaining = self._members[0]
-
-        def is_removed() -> bool:
-            listed = (remaining.call("cluster/member/list", {}) or {}).get("members", [])
-            ids = [entry["ID"] for entry in listed if member.peer_url in entry["peerURLs"]]
-            for member_id in ids:
-                remaining.call("cluster/member/remove", {"ID": member_id})
-            return bool(listed) and not ids
-
-        wait_for(is_removed, f"{member.name} to be removed")
-        member.kill()
+        self._env.cluster.remove_member(member, through=self._members[0])
         shutil.rmtree(member.directory)
         self._update_config()
 
@@ -144,26 +122,10 @@ class HarmlessLife:
         self._env.program.run("snapshot", "prune", "--keep-last", "1", "--yes")
 
     def _restore_with_etcdutl(self, members: list[Member], *flags: str) -> None:
-        env = self._env
-        path = env.directory / "manual.db"
-        env.program.run("snapshot", "download", "latest-verified", "--to", str(path), "--overwrite")
-        peers = ",".join(f"{member.name}={member.peer_url}" for member in members)
+        snapshot = download_snapshot(self._env)
         for member in members:
             _wipe(member)
-            command = [
-                env.settings.etcd.with_name("etcdutl"),
-                "snapshot",
-                "restore",
-                path,
-                f"--data-dir={member.data_dir}",
-            ]
-            command += [
-                f"--name={member.name}",
-                f"--initial-cluster={peers}",
-                f"--initial-advertise-peer-urls={member.peer_url}",
-            ]
-            subprocess.run([*command, *flags], check=True, capture_output=True)
-        bootstrap(members)
+        restore_with_etcdutl(self._env, snapshot, members, *flags)
 
     def _update_config(self) -> None:
         env = self._env

@@ -101,6 +101,10 @@ class Ledger:
         parents = {write.parent for write in self._writes}
         return [write for write in self._writes if write not in parents]
 
+    def forget(self, writes: set[Write]) -> None:
+        """Record that the user has discarded these writes."""
+        self._accounted_for.update(writes)
+
     def accept_loss(self, head: Write | None) -> None:
         """Record that a recovery has accounted for the writes that `head` lacks."""
         self._accounted_for.update(self.missing_from(head))

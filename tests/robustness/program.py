@@ -19,8 +19,10 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+import etcd_dr
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.cli import main
+from robustness.pause import Pause
 from robustness.transcript import HarnessError, Transcript, Violation
 
 _CONTEXT = multiprocessing.get_context("forkserver")
@@ -72,8 +74,22 @@ class Result:
         return [shlex.split(line)[1:] for line in lines if line.startswith(shlex.join(["etcd-dr", *name]))]
 
 
-def _run_entry_point(args: Sequence[str], config: Path, output: Path, clock_offset: timedelta) -> None:
+def find_source_directory() -> str:
+    """Return the directory from which the forked commands import etcd-dr."""
+    with _CONTEXT.Pool(1) as pool:
+        return pool.apply(_read_source_directory)
+
+
+def _read_source_directory() -> str:
+    return etcd_dr.__path__[0]
+
+
+def _run_entry_point(
+    args: Sequence[str], config: Path, output: Path, clock_offset: timedelta, pause: Pause | None
+) -> None:
     os.setsid()
+    if pause is not None:
+        pause.install()
     SystemClock.now = lambda _: datetime.now(UTC) + clock_offset
     os.chdir(config.parent)
     for descriptor, suffix in ((1, ".out"), (2, ".err")):
@@ -94,14 +110,21 @@ class Command:
     """A running etcd-dr command."""
 
     def __init__(
-        self, args: Sequence[str], config: Path, output: Path, transcript: Transcript, clock_offset: timedelta
+        self,
+        args: Sequence[str],
+        config: Path,
+        output: Path,
+        transcript: Transcript,
+        clock_offset: timedelta,
+        *,
+        pause: Pause | None,
     ) -> None:
         self._line = shlex.join(["etcd-dr", *args])
         self._output = output
         self._transcript = transcript
         self._was_interrupted = False
         transcript.note(f"$ {self._line}")
-        self._process = _CONTEXT.Process(target=_run_entry_point, args=(args, config, output, clock_offset))
+        self._process = _CONTEXT.Process(target=_run_entry_point, args=(args, config, output, clock_offset, pause))
         with _PROCESS_LOCK:
             self._process.start()
 
@@ -110,9 +133,13 @@ class Command:
         with _PROCESS_LOCK:
             return self._process.exitcode
 
+    @property
+    def has_exited(self) -> bool:
+        return self._wait(0) is not None
+
     def send_signal(self, number: signal.Signals) -> None:
         """Signal the command's process group, which does not include the etcd members that it started."""
-        if self._wait(0) is None:
+        if not self.has_exited:
             self._was_interrupted = True
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self._process.pid, number)
@@ -177,11 +204,11 @@ class Program:
                 break
         return result
 
-    def start(self, *args: str) -> Command:
+    def start(self, *args: str, pause: Pause | None = None) -> Command:
         output = self._outputs / str(len(self._commands))
         for suffix in (".out", ".err"):
             output.with_suffix(suffix).touch()
-        self._commands.append(Command(args, self._config, output, self._transcript, self.clock_offset))
+        self._commands.append(Command(args, self._config, output, self._transcript, self.clock_offset, pause=pause))
         return self._commands[-1]
 
     def run(self, *args: str, interruption: Interruption | None = None, on_wait: OnWait = None) -> Result:

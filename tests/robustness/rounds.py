@@ -13,6 +13,8 @@ from random import Random
 from robustness.cluster import bootstrap
 from robustness.disaster import inject
 from robustness.environment import Environment, Settings, open_environment
+from robustness.event_recovery import play_event_round
+from robustness.event_scenario import choose_event_scenario
 from robustness.harmless import HARMLESS_EVENTS, HarmlessLife
 from robustness.properties import UndetectableDamage
 from robustness.scenario import Scenario, choose_scenario, choose_sequence
@@ -22,6 +24,7 @@ from robustness.user import User
 _SEQUENCE_DIGITS = (2, 3, 5, 7)
 """The last digits of the rounds that play a sequence instead of a combination of faults."""
 _HARMLESS_REMAINDERS = (0, 11)
+_EVENT_REMAINDERS = (8, 12, 14, 16)
 
 
 @dataclass(frozen=True)
@@ -37,7 +40,13 @@ class RoundResult:
     seconds: float
 
 
+def is_event_round(number: int) -> bool:
+    return number % 20 in _EVENT_REMAINDERS
+
+
 def scenario_of(seed: int, number: int) -> Scenario:
+    if is_event_round(number):
+        return choose_event_scenario(Random(f"{seed}/{number}"))
     if number % 20 in _HARMLESS_REMAINDERS:
         random = Random(f"{seed}/{number}")
         events = random.sample(list(HARMLESS_EVENTS), k=random.randint(4, len(HARMLESS_EVENTS)))
@@ -73,6 +82,8 @@ def run_round(seed: int, number: int, parent: Path, settings: Settings) -> Round
     _delete_large_files(directory)
     shapes = " and ".join(disaster.shape for disaster in scenario.disasters) or "harmless events"
     summary = f"{shapes}, cluster of {len(scenario.names)}"
+    if interference := scenario.interference:
+        summary += f", {interference.event} while {interference.stage.value}, {interference.action}"
     return RoundResult(
         seed, number, summary, failure, transcript.path, transcript.counts, time.monotonic() - started_at
     )
@@ -85,6 +96,9 @@ def _play(env: Environment, scenario: Scenario, seed: str) -> None:
     if scenario.has_change_log:
         env.transcript.count("setups", "change log")
     bootstrap(env.cluster.members)
+    if scenario.interference:
+        play_event_round(env, scenario.disasters[0], scenario.interference, seed)
+        return
     if scenario.harmless_events:
         HarmlessLife(env, Random(f"{seed}/life")).play(scenario.harmless_events)
     for index, disaster in enumerate(scenario.disasters):
@@ -100,6 +114,6 @@ def _play(env: Environment, scenario: Scenario, seed: str) -> None:
 
 def _delete_large_files(directory: Path) -> None:
     """Delete the data directories and their copies, but keep the logs, the plans and the stores."""
-    for pattern in ("**/nodes/*/data*", "saved-disk-*", "state/*/recoveries/*/work"):
+    for pattern in ("**/nodes/*/data*", "saved-disk-*", "*state/*/recoveries/*/work"):
         for path in list(directory.glob(pattern)):
             shutil.rmtree(path, ignore_errors=True)

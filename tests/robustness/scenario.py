@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from enum import Enum
 from random import Random
 
 DAMAGE = ("flip-value", "damage-database", "truncate-database", "damage-wal", "truncate-wal")
@@ -38,6 +39,32 @@ class Disaster:
         return [name for name, own in self.members.items() if set(own).intersection(faults)]
 
 
+class Stage(Enum):
+    """A range of journal entries. The ranges are derived from the steps of each plan."""
+
+    PREPARING = "preparing"
+    """Up to the entry that announces the first step that stops, moves, removes or starts anything."""
+    SWITCHING = "switching"
+    """From there until the members serve."""
+    STOPPED = "stopped"
+    """The part of the switch in which all members have stopped, and no data has been moved."""
+    SERVING = "serving"
+
+
+@dataclass(frozen=True)
+class Interference:
+    """An event during a recovery. `position` selects a journal entry of the stage, from 0 (first) to 1 (last).
+
+    `action` is `continue` for a paused command, and `resume` or `abort` for a killed command.
+    """
+
+    plan_options: list[str]
+    stage: Stage
+    position: float
+    event: str
+    action: str
+
+
 @dataclass(frozen=True)
 class Scenario:
     names: list[str]
@@ -45,6 +72,7 @@ class Scenario:
     has_change_log: bool
     disasters: list[Disaster]
     harmless_events: list[str] = field(default_factory=list)
+    interference: Interference | None = None
 
 
 def _any_fault(random: Random) -> list[str]:

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from real.peers.local_cluster import EtcdBinaries
+from robustness.events import EVENTS
 from robustness.harmless import HARMLESS_EVENTS
 from robustness.rounds import scenario_of
 
@@ -29,12 +30,41 @@ ROUNDS = {
     15: {"flip-value", "restart", "change-log"},  # Two survivors differ.
 }
 HARMLESS_ROUNDS = [40, 60]
+# Each round with an event during the recovery, and the situation, event, stage and action for which it was chosen.
+EVENT_ROUNDS = {
+    76: ("rollback", "writes", "preparing", "continue"),
+    12: ("rollback", "another leader", "serving", "resume"),
+    112: ("wiped-member", "restarted member", "preparing", "continue"),
+    208: ("stopped-on-old-copies", "stopped members return", "preparing", "continue"),
+    828: ("unmounted-volume", "stopped members return", "preparing", "resume"),
+    528: ("majority-declared-lost", "lost members return", "preparing", "continue"),
+    896: ("majority-declared-lost", "lost members return", "serving", "resume"),
+    134: ("single-member-rollback", "added members", "preparing", "continue"),
+    14: ("rollback", "removed member", "preparing", "continue"),
+    168: ("majority-declared-lost", "manual restore", "preparing", "resume"),
+    192: ("rollback", "manual restore", "preparing", "abort"),
+    188: ("wiped-majority", "second recovery", "stopped", "resume"),
+    108: ("single-member-rollback", "second attempt", "serving", "abort"),
+}
 
 
 def test_the_harmless_rounds_have_every_event() -> None:
     assert {event for number in HARMLESS_ROUNDS for event in scenario_of(SEED, number).harmless_events} == {
         *HARMLESS_EVENTS
     }
+
+
+def test_the_event_rounds_have_every_event() -> None:
+    assert {event for _, event, _, _ in EVENT_ROUNDS.values()} == {*EVENTS}
+
+
+@pytest.mark.parametrize(("number", "expected"), EVENT_ROUNDS.items())
+def test_an_event_round_plays_the_case_for_which_it_was_chosen(number: int, expected: tuple[str, ...]) -> None:
+    scenario = scenario_of(SEED, number)
+    interference = scenario.interference
+
+    assert interference is not None
+    assert (scenario.disasters[0].shape, interference.event, interference.stage.value, interference.action) == expected
 
 
 @pytest.mark.parametrize(("number", "expected"), ROUNDS.items())
@@ -56,7 +86,11 @@ def test_a_fixed_round_has_the_faults_for_which_it_was_chosen(number: int, expec
 
 @pytest.mark.suite("crashes")
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("rounds", [list(ROUNDS), HARMLESS_ROUNDS], ids=["disasters", "harmless events"])
+@pytest.mark.parametrize(
+    "rounds",
+    [list(ROUNDS), HARMLESS_ROUNDS, list(EVENT_ROUNDS)],
+    ids=["disasters", "harmless events", "events during a recovery"],
+)
 def test_fixed_rounds(etcd_binaries: EtcdBinaries, rounds: list[int]) -> None:
     tests = Path(__file__).parents[1]
     options = ["--etcd", etcd_binaries.etcd, "--keep-going", "--seed", SEED, "--round", *rounds]
