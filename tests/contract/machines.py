@@ -30,7 +30,7 @@ class RecoveryNode:
         self.id = recovery_id or f"contract-{next(_recovery_numbers)}"
 
         self.export_data = partial(node.export_data, deadline=TIMEOUT_SECONDS)
-        self.free_disk_bytes = partial(node.free_disk_bytes, deadline=TIMEOUT_SECONDS)
+        self.read_disk_space = partial(node.read_disk_space, deadline=TIMEOUT_SECONDS)
         self.inspect = partial(node.inspect, deadline=TIMEOUT_SECONDS)
         self.is_etcd_running = partial(node.is_etcd_running, deadline=TIMEOUT_SECONDS)
         self.put_file = partial(node.put_file, deadline=TIMEOUT_SECONDS)
@@ -42,6 +42,7 @@ class RecoveryNode:
         recovery = {"recovery_id": self.id, "deadline": TIMEOUT_SECONDS}
         self.upload_source = partial(node.upload_source, **recovery)
         self.stage_data = partial(node.stage_data, **recovery)
+        self.read_staged_bytes = partial(node.read_staged_bytes, **recovery)
         self.discard_staged = partial(node.discard_staged, **recovery)
         self.place_data = partial(node.place_data, **recovery)
         self.replace_file = partial(node.replace_file, **recovery)

@@ -68,7 +68,8 @@ class ProcessContract:
         assert report.data.peek.revision >= 1
         assert report.data.peek.peer_urls[report.data.member_id] == report.etcd.peer_urls
         assert report.disk
-        assert node.free_disk_bytes()
+        assert node.read_disk_space().free_bytes > 0
+        assert node.read_disk_space().is_same_file_system(report.disk)
         self.check_machine(machine, report)
 
     def check_machine(self, machine: Machine, report: NodeReport) -> None:
@@ -257,12 +258,25 @@ class DataContract:
         node.upload_source(database, lambda _: None)
         node.stage_data(built)
         assert machine.is_etcd_running()
-        database.unlink()
+        shutil.rmtree(built)
         node.stop_etcd()
         node.set_data_aside()
         node.place_data(built)
 
         assert machine.database() == expected
+
+    def test_reports_the_space_that_staged_data_holds(self, machine: Machine, node: RecoveryNode) -> None:
+        node.stop_etcd()
+        built = machine.build_data_directory()
+        assert node.read_staged_bytes() == 0
+
+        node.upload_source(built / "member" / "snap" / "db", lambda _: None)
+        assert node.read_staged_bytes() > 0
+        node.stage_data(built)
+        assert node.read_staged_bytes() > 0
+
+        node.discard_staged()
+        assert node.read_staged_bytes() == 0
 
     def test_discarded_data_is_not_placed(self, machine: Machine, node: RecoveryNode) -> None:
         node.stop_etcd()

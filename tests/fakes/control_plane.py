@@ -115,6 +115,8 @@ class FakeNode:
         self.writers: dict[str, bool] = {}
         self.api_server: ApiServerSetup | None = None
         self.free_bytes: int | None = 100 * _GIB
+        self.filesystem_id = f"boot-of-{name}:1"
+        self._uploaded_bytes: dict[str, int] = {}
         self.etcd_version: str | None = "3.5.30"
         self.log_tail: tuple[str, ...] = ()
         self.clock: ClockReading | None = None
@@ -198,8 +200,13 @@ class FakeNode:
     def inspect(self, *, deadline: float) -> NodeReport:
         return self._call("inspect", deadline, self._report)
 
-    def free_disk_bytes(self, *, deadline: float) -> int | None:
-        return self._call("free_disk_bytes", deadline, lambda: self.free_bytes)
+    def read_disk_space(self, *, deadline: float) -> DiskSpace | None:
+        return self._call("read_disk_space", deadline, self._disk_space)
+
+    def _disk_space(self) -> DiskSpace | None:
+        if self.free_bytes is None:
+            return None
+        return DiskSpace(self.free_bytes, self.free_bytes, filesystem_id=self.filesystem_id)
 
     def stop_etcd(self, *, recovery_id: str, deadline: float) -> bool:
         def stop() -> bool:
@@ -306,12 +313,21 @@ class FakeNode:
         def upload() -> None:
             self._require_space(database.stat().st_size)
             self.staged[recovery_id] = {}
+            self._uploaded_bytes[recovery_id] = database.stat().st_size
             on_progress(database.stat().st_size)
 
         self._call("upload_source", deadline, upload)
 
     def stage_data(self, source: Path, *, recovery_id: str, deadline: float) -> int:
         return self._call("stage_data", deadline, lambda: self._stage(source, recovery_id))
+
+    def read_staged_bytes(self, *, recovery_id: str, deadline: float) -> int:
+        def measure() -> int:
+            if recovery_id not in self.staged:
+                return 0
+            return sum(map(len, self.staged[recovery_id].values())) or self._uploaded_bytes[recovery_id]
+
+        return self._call("read_staged_bytes", deadline, measure)
 
     def discard_staged(self, *, recovery_id: str, deadline: float) -> None:
         self._call("discard_staged", deadline, lambda: self.staged.pop(recovery_id, None))
@@ -425,7 +441,7 @@ class FakeNode:
             is_running=self.is_running,
             etcd=self.launch,
             data=self._data_state() if self.launch is not None else None,
-            disk=DiskSpace(self.free_bytes, self.free_bytes) if self.free_bytes is not None else None,
+            disk=self._disk_space(),
             etcd_version=self.etcd_version,
             writers=dict(self.writers),
             api_server=self.api_server,

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 
+from etcd_dr.domain.nodes.report import DiskSpace
 from etcd_dr.errors import LocalStorageFull
 
 
@@ -49,6 +50,7 @@ class FakeScratch:
         self.capacity_bytes = capacity_bytes
         self.requested_sizes: list[int] = []
         self.stale: tuple[str, ...] = ()
+        self.disk: DiskSpace | None = None
         self._directory = directory
         self._numbers = count(1)
 
@@ -59,6 +61,9 @@ class FakeScratch:
     @property
     def leftover_files(self) -> list[str]:
         return sorted(path.name for path in self._directory.iterdir())
+
+    def disk_space(self) -> DiskSpace | None:
+        return self.disk
 
     @contextmanager
     def create(self, *, expected_bytes: int) -> Iterator[FakeScratchFile]:

@@ -230,7 +230,7 @@ def test_wal_mount_point_is_rejected_before_any_change(data_dir: Path) -> None:
     )
 
     with pytest.raises(NodeFault, match="is a mount point"):
-        node.free_disk_bytes(deadline=60)
+        node.read_disk_space(deadline=60)
 
 
 def test_config_file_is_changed_for_joining_and_then_restored(shell: RemoteShell, data_dir: Path) -> None:
@@ -294,7 +294,7 @@ def test_files_under_an_unmounted_mount_point_are_ignored(data_dir: Path, was_bo
     assert inspection.data is None
     assert inspection.disk is None
     assert inspection.missing_disk == MissingDisk(str(data_dir), str(data_dir))
-    assert shell.stopped_node(data_dir).free_disk_bytes(deadline=60) is None
+    assert shell.stopped_node(data_dir).read_disk_space(deadline=60) is None
 
 
 @pytest.mark.every_etcd

@@ -227,7 +227,7 @@ def test_unusable_login_is_rejected_before_any_node_is_changed(with_users: Recov
 
     assert "snapshot" in str(error)
     assert "bob, root" in error.next_step
-    assert with_users.node_calls == {"inspect", "free_disk_bytes"}
+    assert with_users.node_calls == {"inspect", "read_disk_space"}
 
 
 def test_certificate_login_needs_no_password_change(with_users: RecoveryHarness) -> None:

@@ -48,7 +48,7 @@ def test_damaged_snapshot_fails_before_any_node_is_changed(recovery: RecoveryHar
     recovery.store.flip_bit(recovery.layout.data(recovery.snapshot.id), offset=500)
 
     assert isinstance(recovery.run_expecting_failure(plan).__cause__, SnapshotDamaged)
-    assert recovery.node_calls == {"inspect", "free_disk_bytes"}
+    assert recovery.node_calls == {"inspect", "read_disk_space"}
 
 
 def restart_after_stops(node: FakeNode, *, count: int) -> None:

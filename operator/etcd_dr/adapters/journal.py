@@ -24,8 +24,10 @@ from typing import TypeVar
 
 from etcd_dr.adapters import local_files
 from etcd_dr.adapters.early_copies import copy_while_writing
+from etcd_dr.adapters.local_disks import read_disk_space
 from etcd_dr.adapters.local_files import AtomicFileSink, make_directory, write_atomically, write_if_absent
 from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.nodes.report import DiskSpace
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.execution.journal import (
     JournalEntry,
@@ -175,6 +177,12 @@ class LocalWorkDirectory:
     def size_bytes(self, path: Path) -> int | None:
         return _read_if_exists(path, lambda file: file.stat().st_size)
 
+    def allocated_bytes(self, path: Path) -> int:
+        with _translate_os_errors(path):
+            statuses = [file.lstat() for file in (path, *path.rglob("*")) if file.is_file()]
+        blocks_by_inode = {status.st_ino: status.st_blocks for status in statuses}
+        return 512 * sum(blocks_by_inode.values())  # The unit does not depend on the file system (inode(7)).
+
     def append(self, path: Path, body: bytes) -> None:
         with _translate_os_errors(path), path.open("r+b") as file:
             file.seek(0, os.SEEK_END)
@@ -214,7 +222,7 @@ class LocalWorkDirectories:
         self._root = root
         self.location = str(root)
 
-    def free_bytes(self) -> int:
+    def disk_space(self) -> DiskSpace | None:
         with _translate_os_errors(self._root):
             existing = next(path for path in (self._root, *self._root.parents) if path.exists())
             if not existing.is_dir() or not os.access(existing, os.W_OK | os.X_OK):
@@ -223,7 +231,10 @@ class LocalWorkDirectories:
                     subject=str(existing),
                     next_step="Select another directory with --state-dir DIR.",
                 )
-            return shutil.disk_usage(existing).free
+        return read_disk_space(existing)
+
+    def disk_space_at(self, directory: Path) -> DiskSpace | None:
+        return read_disk_space(directory)
 
     def discard(self, recovery_id: str) -> None:
         directory = _recovery_directory(self._root, recovery_id)

@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
+from etcd_dr.adapters.local_disks import read_disk_space
 from etcd_dr.adapters.local_files import (
     check_disk_space,
     clear_file,
@@ -21,6 +22,7 @@ from etcd_dr.adapters.local_files import (
     translate_file_errors,
     write_all,
 )
+from etcd_dr.domain.nodes.report import DiskSpace
 from etcd_dr.errors import LocalStorageFull
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.linux import memfd_create
@@ -149,6 +151,9 @@ class LocalScratchDirectories(_SharedScratchArea):
 class DirectoryScratch(_SharedScratchArea):
     kind = "scratch"
 
+    def disk_space(self) -> DiskSpace | None:
+        return read_disk_space(self._directory)
+
     @contextmanager
     def create(self, *, expected_bytes: int) -> Iterator[LocalScratchFile]:
         expected_bytes = int(expected_bytes * (1 + _GROWTH_ALLOWANCE))
@@ -172,6 +177,9 @@ class MemoryScratch:
     def __init__(self, *, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes
         self.location = f"memory (at most {format_megabytes(limit_bytes)})"
+
+    def disk_space(self) -> None:
+        return None
 
     @contextmanager
     def create(self, *, expected_bytes: int) -> Iterator[LocalScratchFile]:

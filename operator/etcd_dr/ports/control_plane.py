@@ -36,7 +36,7 @@ from typing import Protocol, runtime_checkable
 from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.nodes.etcd import DataState, SettingsTrial
 from etcd_dr.domain.nodes.installation import Installation
-from etcd_dr.domain.nodes.report import NodeReport, UnmetNeeds
+from etcd_dr.domain.nodes.report import DiskSpace, NodeReport, UnmetNeeds
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.ports.kubernetes import ApiAccess
 from etcd_dr.ports.object_store import Download
@@ -120,8 +120,8 @@ class InspectableControlPlane(Protocol):
 class Node(InspectableNode, ComparableNode, Protocol):
     """A control-plane node that a recovery can modify. Close it after use."""
 
-    def free_disk_bytes(self, *, deadline: float) -> int | None:
-        """Return the free space on the data directory's file system, or None if it is unknown.
+    def read_disk_space(self, *, deadline: float) -> DiskSpace | None:
+        """Return the free space and the ID of the data directory's file system, or None if it is unknown.
 
         Raises NodeFault if the `member` directory or the WAL directory is a mount point, because a recovery must be
         able to rename these directories.
@@ -188,8 +188,12 @@ class Node(InspectableNode, ComparableNode, Protocol):
         """Put a locally built data directory next to the member's data, and verify it there. etcd may be running.
 
         It gets the owner and mode of the old directory, and replaces any earlier staged data. After `upload_source`,
-        only the differences are sent. Returns the number of database bytes sent.
+        only the differences are sent. Returns the number of database bytes sent. The caller may then delete `source`,
+        but must not modify its files, because they may be hard-linked.
         """
+
+    def read_staged_bytes(self, *, recovery_id: str, deadline: float) -> int:
+        """Return the disk space that `discard_staged` would free. A repeated upload or staging reuses this space."""
 
     def discard_staged(self, *, recovery_id: str, deadline: float) -> None:
         """Undo `upload_source` and `stage_data`."""

@@ -23,6 +23,7 @@ from etcd_dr.errors import UsageError
 from etcd_dr.ports.context import Cancellation
 
 if TYPE_CHECKING:  # Most commands use files without loading the recovery and kit models.
+    from etcd_dr.domain.nodes.report import DiskSpace
     from etcd_dr.domain.recovery.execution.journal import JournalEntry
     from etcd_dr.domain.recovery.plan import Plan
 
@@ -48,6 +49,9 @@ class ScratchSpace(Protocol):
 
     @property
     def location(self) -> str: ...
+
+    def disk_space(self) -> DiskSpace | None:
+        """Return the space for scratch files, or None if it is unknown or the files are kept in memory."""
 
     def create(self, *, expected_bytes: int) -> AbstractContextManager[ScratchFile]:
         """Create an empty file. Raises LocalStorageFull if there is no space for `expected_bytes` plus a margin."""
@@ -211,6 +215,9 @@ class Workspace(Protocol):
     def size_bytes(self, path: Path) -> int | None:
         """Return the size of a file, or None if the file does not exist."""
 
+    def allocated_bytes(self, path: Path) -> int:
+        """Return the disk usage of a file or directory tree, or 0 if it does not exist. Hard links count once."""
+
     def append(self, path: Path, body: bytes) -> None: ...
 
     def replace(self, path: Path, body: bytes, *, at: int, size_bytes: int) -> None:
@@ -232,8 +239,11 @@ class Workspaces(Protocol):
     def acquire(self, recovery_id: str) -> AbstractContextManager[Workspace]:
         """Open and lock a recovery's workspace. Raises Busy if another local process has locked it."""
 
-    def free_bytes(self) -> int:
-        """Return the space for workspaces. Raises FileUnreadable if they cannot be created."""
+    def disk_space(self) -> DiskSpace | None:
+        """Return the space for workspaces, or None if unknown. Raises FileUnreadable if they cannot be created."""
+
+    def disk_space_at(self, directory: Path) -> DiskSpace | None:
+        """Return the space in another directory on this machine, or None if unknown. The directory need not exist."""
 
     def discard(self, recovery_id: str) -> None:
         """Delete the workspace of a recovery that has not changed anything. Its journal, if any, is kept."""

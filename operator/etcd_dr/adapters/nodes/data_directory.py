@@ -25,6 +25,7 @@ from etcd_dr.boltdb.peek import EmptyDatabase, peek, records_up_to
 from etcd_dr.boltdb.single_pages import PeekFailed, ReadAt
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH, DatabasePeek
 from etcd_dr.domain.health.faults import describe_data_damage, is_bare_mount_point
+from etcd_dr.domain.nodes.disk_space import format_filesystem_id
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig, MissingDisk
 from etcd_dr.domain.nodes.report import DiskSpace, NodeReport, PathStatus
 from etcd_dr.domain.wal_position import WalPosition, is_wal_name, read_wal_position
@@ -133,6 +134,8 @@ done
 near=$d
 while [ ! -e "$near" ]; do near=$(dirname -- "$near"); done
 printf 'disk=%s\\n' "$(stat -f -c '%a %S %b %d %c %T' -- "$near")"
+printf 'device=%s\\n' "$(stat -L -c %d -- "$near" 2>/dev/null || true)"
+if read -r boot 2>/dev/null < /proc/sys/kernel/random/boot_id; then printf 'boot=%s\\n' "$boot"; fi
 while read -r sign address; do
   case "$sign $address" in
     '|-- '*) last=$address ;;
@@ -294,7 +297,7 @@ class DataDirectory:
             report,
             data=state,
             data_paths=tuple(parse_path_status(value) for name, value in lines if name == "path"),
-            disk=_parse_disk_space(fields.get("disk", "")),
+            disk=_parse_disk_space(fields),
             blocking_mount_point=fields.get("fixed", ""),
         )
 
@@ -462,8 +465,8 @@ def parse_path_status(line: str) -> PathStatus:
     return PathStatus(path, kind, int(owner), int(group), int(mode, 8), int(size))
 
 
-def _parse_disk_space(stat_output: str) -> DiskSpace | None:
-    words = stat_output.split(maxsplit=5)
+def _parse_disk_space(fields: Mapping[str, str]) -> DiskSpace | None:
+    words = fields.get("disk", "").split(maxsplit=5)
     if len(words) != 6 or not all(word.isdigit() for word in words[:5]):
         return None
     available, block, blocks, free_inodes, inodes = map(int, words[:5])
@@ -473,4 +476,5 @@ def _parse_disk_space(stat_output: str) -> DiskSpace | None:
         free_inodes=free_inodes if inodes else None,
         total_inodes=inodes or None,
         filesystem=words[5],
+        filesystem_id=format_filesystem_id(fields.get("boot", ""), fields.get("device", "")),
     )

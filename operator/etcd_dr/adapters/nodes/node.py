@@ -30,7 +30,7 @@ from etcd_dr.config.connections import ControlPlaneSection, NodeSection
 from etcd_dr.domain.health.log_causes import has_served
 from etcd_dr.domain.members.member_records import FILES, MemberRecords
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig, SettingsTrial
-from etcd_dr.domain.nodes.report import NodeReport, UnmetNeeds
+from etcd_dr.domain.nodes.report import DiskSpace, NodeReport, UnmetNeeds
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.errors import NodeError, NodeFault, UsageError
 from etcd_dr.hints import ShellCommand, hint
@@ -178,7 +178,7 @@ class ShellNode(Generic[ServiceT]):
             report = _with_records(report, launch, service.session, reads_log=reads_log)
         return replace(report, failure=probe.failure, failed_section=probe.failed_section)
 
-    def free_disk_bytes(self, *, deadline: float) -> int | None:
+    def read_disk_space(self, *, deadline: float) -> DiskSpace | None:
         service = self._open_service(deadline)
         launch, _ = service.read_launch()
         if launch is None:
@@ -200,7 +200,7 @@ class ShellNode(Generic[ServiceT]):
                     f"instead, and move the disk's files into {inspected.blocking_mount_point}.",
                 ),
             )
-        return inspected.disk.free_bytes if inspected.disk is not None else None
+        return inspected.disk
 
     def stop_etcd(self, *, recovery_id: str, deadline: float) -> bool:
         return self._open_service(deadline, recovery_id).stop()
@@ -247,6 +247,9 @@ class ShellNode(Generic[ServiceT]):
 
     def stage_data(self, source: Path, *, recovery_id: str, deadline: float) -> int:
         return self._open_for_transfer(deadline, recovery_id).staging().stage(source)
+
+    def read_staged_bytes(self, *, recovery_id: str, deadline: float) -> int:
+        return self._open_service(deadline, recovery_id).data_directory().staging().allocated_bytes()
 
     def discard_staged(self, *, recovery_id: str, deadline: float) -> None:
         self._open_service(deadline, recovery_id).data_directory().staging().discard()

@@ -183,6 +183,16 @@ if [ "$(stat -c %s -- "part-$2")" != "$5" ]; then exit {EXIT_INTERRUPTED}; fi
 mv -- "part-$2" {SNAPSHOT_FILE_NAME}
 """
 
+# Prints the disk usage of each staged directory in KiB, as du(1) does.
+MEASURE_STAGED = (
+    _DATA_PREAMBLE
+    + """\
+for path in "$partial"*; do
+  if [ -e "$path" ]; then du -sk -- "$path" 2>/dev/null || true; fi
+done
+"""
+)
+
 DISCARD_STAGED = _DATA_PREAMBLE + "clear_partials\n"
 
 _SET_UP_STAGING = """\
@@ -299,7 +309,7 @@ cd /
 )
 
 # Stages the local directory $7, using hard links if it is on the same file system. This is safe because the source is
-# not used again after etcd starts.
+# deleted without being changed.
 COPY_LOCAL = (
     _DATA_PREAMBLE
     + _SET_UP_STAGING

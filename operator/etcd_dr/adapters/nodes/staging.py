@@ -87,7 +87,8 @@ class StagingArea:
             self._run(scripts.RECEIVE, *arguments, str(size_bytes), str(BLOCK_BYTES), feed=archive_feed(built, delta))
             return len(delta.blocks) * BLOCK_BYTES
         total_bytes = sum(path.stat().st_size for path in built.rglob("*") if path.is_file())
-        self._check_disk_space(total_bytes + _SPARE_BYTES, remote.free_bytes)
+        if not (self.session.shell.can_copy_locally and _can_link(database, Path(remote.directory))):
+            self._check_disk_space(total_bytes + _SPARE_BYTES, remote.free_bytes)
         if self.session.shell.can_copy_locally:
             self._run(scripts.COPY_LOCAL, *arguments, str(built.absolute()))
         else:
@@ -105,6 +106,10 @@ class StagingArea:
                 f"cannot install the data because other etcd data already exists at {result.output.decode().strip()}",
                 next_step="Move the existing data aside first. Nothing was changed.",
             )
+
+    def allocated_bytes(self) -> int:
+        lines = self._run(scripts.MEASURE_STAGED).output.splitlines()
+        return 1024 * sum(int(size) for line in lines if (size := line.partition(b"\t")[0]).isdigit())
 
     def discard(self) -> None:
         self._run(scripts.DISCARD_STAGED)
@@ -139,3 +144,14 @@ class StagingArea:
 
     def _run(self, script: str, *arguments: str, feed: StdinFeed | None = None) -> ProgramResult:
         return self.session.run(script, self.data_dir, self.wal_dir, self.session.recovery_id, *arguments, feed=feed)
+
+
+def _can_link(file: Path, directory: Path) -> bool:
+    """Test a hard link, because equal device numbers are not enough: links cannot cross bind mounts (link(2))."""
+    link = directory / "link-test"
+    try:
+        link.hardlink_to(file)
+        link.unlink()
+    except OSError:
+        return False
+    return True

@@ -33,7 +33,7 @@ from etcd_dr.adapters.pods.utility_pod import (
 )
 from etcd_dr.config.connections import ControlPlaneSection, PodsSection
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig, parse_flags, raise_if_forces_new_cluster
-from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.nodes.report import DiskSpace, NodeReport
 from etcd_dr.domain.pods.probes import member_liveness_seconds
 from etcd_dr.domain.pods.reports import with_statefulset
 from etcd_dr.domain.pods.statefulset import (
@@ -144,8 +144,8 @@ class PodNode(FetchingPod["PodService"]):
         self._gate = gate
         self._uses_port_forward = uses_port_forward
 
-    def free_disk_bytes(self, *, deadline: float) -> int | None:
-        """Return the free bytes on the data volume, or None if unknown.
+    def read_disk_space(self, *, deadline: float) -> DiskSpace | None:
+        """Return the disk space of the data volume, or None if unknown.
 
         Raises NodeError if stopping the pod would lose data, or if data cannot be streamed to its volume.
         """
@@ -156,7 +156,7 @@ class PodNode(FetchingPod["PodService"]):
         self.utility_shell.check_transport(
             deadline=deadline, mounts_volumes=is_mountable, with_port_forward=self._uses_port_forward()
         )
-        return super().free_disk_bytes(deadline=deadline) if is_mountable else None
+        return super().read_disk_space(deadline=deadline) if is_mountable else None
 
     def put_file(self, path: str, body: bytes, *, mode: int, deadline: float) -> bool:
         self._prepare_write(path, deadline)

@@ -104,7 +104,9 @@ class PathStatus:
 class DiskSpace:
     """The capacity and free space of the file system that contains the data directory.
 
-    The inode counts are None if the file system allocates inodes dynamically, as btrfs does.
+    The inode counts are None if the file system allocates inodes dynamically, as btrfs does. `filesystem_id`
+    consists of the kernel's boot ID and the device number, so it is the same for all processes and containers on one
+    machine. It is empty if either part is unknown.
     """
 
     free_bytes: int
@@ -112,6 +114,10 @@ class DiskSpace:
     free_inodes: int | None = None
     total_inodes: int | None = None
     filesystem: str = ""
+    filesystem_id: str = ""
+
+    def is_same_file_system(self, other: DiskSpace) -> bool:
+        return bool(self.filesystem_id) and self.filesystem_id == other.filesystem_id
 
 
 @dataclass(frozen=True, slots=True)

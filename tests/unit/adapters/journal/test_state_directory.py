@@ -103,12 +103,12 @@ def test_discards_a_single_file(workspace: LocalWorkDirectory, database: Path) -
 
 
 def test_reports_free_space_for_a_directory_that_does_not_exist_yet(tmp_path: Path) -> None:
-    assert LocalWorkDirectories(tmp_path / "state" / "recoveries").free_bytes() > 0
+    assert LocalWorkDirectories(tmp_path / "state" / "recoveries").disk_space().free_bytes > 0
 
 
 def test_rejects_a_state_directory_under_a_file(database: Path) -> None:
     with pytest.raises(FileUnreadable, match="not a writable directory") as raised:
-        LocalWorkDirectories(database / "state").free_bytes()
+        LocalWorkDirectories(database / "state").disk_space()
 
     assert raised.value.subject == str(database)
 
@@ -117,4 +117,4 @@ def test_rejects_a_state_directory_under_a_file(database: Path) -> None:
 def test_rejects_a_state_directory_with_a_missing_permission(tmp_path: Path, denied: int) -> None:
     # chmod would have no effect if the tests run as root.
     with patch("os.access", lambda _path, mode: not mode & denied), pytest.raises(FileUnreadable):
-        LocalWorkDirectories(tmp_path).free_bytes()
+        LocalWorkDirectories(tmp_path).disk_space()

@@ -95,7 +95,7 @@ def test_stream_is_pinged_while_a_script_produces_no_output(
     assert result.output == b"finished\n"
 
 
-@pytest.mark.parametrize("inspection", [PodNode.inspect, PodNode.examine, PodNode.free_disk_bytes])
+@pytest.mark.parametrize("inspection", [PodNode.inspect, PodNode.examine, PodNode.read_disk_space])
 def test_inspection_mounts_the_pvc_read_only(api: PodApi, node: PodNode, inspection: Callable[..., object]) -> None:
     inspection(node, deadline=DEADLINE)
 
@@ -236,15 +236,15 @@ def test_preflight_fails_if_streamed_data_is_truncated(api: PodApi, node: PodNod
         api.documents.delete_claim("etcd-1")
 
     with pytest.raises(NodeError, match="was incomplete or corrupted"):
-        node.free_disk_bytes(deadline=DEADLINE)
+        node.read_disk_space(deadline=DEADLINE)
 
 
 def test_preflight_of_a_member_without_a_pvc_uses_a_temporary_pod_without_volumes(api: PodApi, node: PodNode) -> None:
     api.documents.delete_claim("etcd-1")
 
-    free_bytes = node.free_disk_bytes(deadline=DEADLINE)
+    disk = node.read_disk_space(deadline=DEADLINE)
 
-    assert free_bytes is None
+    assert disk is None
     assert [pod["spec"]["volumes"] for pod in api.created] == [[]]
     assert api.utility_pods == {}
 
@@ -257,17 +257,17 @@ def test_preflight_fails_if_the_members_need_a_port_forward_that_is_denied(api: 
         StatefulSetControlPlane(api.client(), PodsSection(statefulset="shop/etcd"), CancellationSwitch())
     ) as pods:
         pods.uses_port_forward = lambda: True
-        pods.nodes[1].free_disk_bytes(deadline=DEADLINE)
+        pods.nodes[1].read_disk_space(deadline=DEADLINE)
         api.forbidden_kinds.add("portforward")
 
         with pytest.raises(NodeDenied, match="portforward"):
-            pods.nodes[1].free_disk_bytes(deadline=DEADLINE)
+            pods.nodes[1].read_disk_space(deadline=DEADLINE)
 
 
 def test_preflight_needs_no_port_forward_if_the_members_are_reached_directly(api: PodApi, node: PodNode) -> None:
     api.forbidden_kinds.add("portforward")
 
-    assert node.free_disk_bytes(deadline=DEADLINE) > 0
+    assert node.read_disk_space(deadline=DEADLINE).free_bytes > 0
 
 
 def test_inspection_reports_the_liveness_probe_of_the_running_pod(api: PodApi, node: PodNode) -> None:

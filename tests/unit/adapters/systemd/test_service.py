@@ -109,7 +109,7 @@ def test_preflight_check_fails_if_the_directory_has_become_uncertain(tmp_path: P
     node.stub_program("systemctl", f"echo '{show_output('/opt/launcher')}'")
 
     with pytest.raises(NodeFault, match="/opt/launcher"):
-        node.systemd_node().free_disk_bytes(deadline=60)
+        node.systemd_node().read_disk_space(deadline=60)
 
 
 def test_pending_reload_that_does_not_affect_the_command_is_ignored(tmp_path: Path) -> None:

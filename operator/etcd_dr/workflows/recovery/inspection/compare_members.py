@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from itertools import groupby, islice
 from operator import itemgetter
@@ -24,6 +24,7 @@ from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.payload import parse_payload, revision_key
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.recovery.assessment import AssessmentInput, DataComparison, MemberAssessment
+from etcd_dr.domain.recovery.checks.disk_budget import etcd_reserve_bytes
 from etcd_dr.domain.recovery.inspection.record_differences import (
     LoggedPut,
     RecordDifference,
@@ -93,7 +94,7 @@ class MemberComparer:
         with ExitStack() as stack:
             for member in members:
                 with _recording_failure(problems, f"cannot compare the data on {member.name} with the other members"):
-                    file = stack.enter_context(self.scratch.create(expected_bytes=member.database_bytes or 0))
+                    file = stack.enter_context(self._create_scratch(member.database_bytes or 0, inputs))
                     self._copy_database(member, file)
                     examination = boltdb.examine(file.path, live_keys=False, status_hash=False)
                     if examination.status is not None and examination.is_intact:
@@ -109,6 +110,10 @@ class MemberComparer:
             evidence = self._collect_evidence(inputs, members, differences, problems)
         result = judge_differences([copy.member for copy in copies], differences, evidence, is_complete=is_complete)
         return replace(result, damaged={**result.damaged, **unreadable}, problems=tuple(problems))
+
+    def _create_scratch(self, size_bytes: int, inputs: AssessmentInput) -> AbstractContextManager[ScratchFile]:
+        reports = (inspection.report for inspection in inputs.inspections)
+        return self.scratch.create(expected_bytes=size_bytes + etcd_reserve_bytes(self.scratch.disk_space(), reports))
 
     def _copy_database(self, member: MemberAssessment, file: ScratchFile) -> None:
         deadline = self.limits.stream_deadline(member.database_bytes or 0)
@@ -158,7 +163,7 @@ class MemberComparer:
         snapshot = next(filter(_is_independent_of_its_source, reversed(inputs.snapshots)), None)
         if self.archive is not None and snapshot is not None and snapshot.summary.revision >= _oldest(positions):
             with _recording_failure(problems, f"cannot compare the members with snapshot {snapshot.id}"):
-                stored[f"snapshot {snapshot.id}"] = self._read_snapshot(self.archive, snapshot, positions)
+                stored[f"snapshot {snapshot.id}"] = self._read_snapshot(self.archive, snapshot, positions, inputs)
         if self.archive is not None and inputs.log.value is not None:
             with _recording_failure(problems, "cannot compare the members with the change log"):
                 log = inputs.log.value.without_mismatches(inputs.snapshots)
@@ -171,8 +176,10 @@ class MemberComparer:
                 logged.update(put for put in self._read_logged_puts(member) if put in wanted)
         return RecordEvidence(stored, logged)
 
-    def _read_snapshot(self, archive: Archive, snapshot: Snapshot, positions: Collection[bytes]) -> dict[bytes, bytes]:
-        with self.scratch.create(expected_bytes=snapshot.summary.database_bytes) as file:
+    def _read_snapshot(
+        self, archive: Archive, snapshot: Snapshot, positions: Collection[bytes], inputs: AssessmentInput
+    ) -> dict[bytes, bytes]:
+        with self._create_scratch(snapshot.summary.database_bytes, inputs) as file:
             read_plain(
                 archive,
                 snapshot.manifest,

@@ -25,8 +25,9 @@ from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, EtcdError
 from etcd_dr.workflows.control_plane_files import try_read_control_plane_files
 from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult
+from etcd_dr.workflows.recovery.steps.disk_budget import fetch_for_preview
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution, RecoveryPorts
-from etcd_dr.workflows.recovery.steps.source_data import fetch_from_store, source_file
+from etcd_dr.workflows.recovery.steps.source_data import source_file
 
 _MAX_NODES = 10_000
 _ComparisonT = TypeVar("_ComparisonT", bound=VersionComparison)
@@ -173,7 +174,7 @@ class VersionSurvey:
             with ports.workspaces.acquire(plan.recovery_id) as workspace:
                 recorder = JournalRecorder(plan, None, ports.context, by=plan.made_by)
                 execution = RecoveryExecution(plan, ports, workspace, recorder)
-                fetch_from_store(step, execution)
+                fetch_for_preview(step, execution, self.result.assessment)
                 return read_restored_control_plane(self.snapshot, execution)
         finally:
             ports.workspaces.discard(plan.recovery_id)

@@ -12,8 +12,8 @@ from etcd_dr.domain.recovery.steps import FetchSnapshot, ProtectWorkloads
 from etcd_dr.errors import Cancelled, EtcdDrError
 from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.recovery.steps.compare_workloads import Comparison, compare_workloads
+from etcd_dr.workflows.recovery.steps.disk_budget import fetch_for_preview, reserved_workspace_bytes
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution, RecoveryPorts
-from etcd_dr.workflows.recovery.steps.source_data import fetch_from_store
 
 
 def needs_preview(plan: Plan, options: PlanOptions) -> bool:
@@ -28,7 +28,7 @@ def preview_workloads(
     """Return the plan with its consequences. Unless the restore point `is_fetched`, it is downloaded temporarily."""
     step = plan.protection_step or ProtectWorkloads(id="", phase=0, **protection_fields(assessment, (), is_exact=True))
     try:
-        comparison = _compare(step, plan, replace(ports, no_store_writes=True), is_fetched=is_fetched)
+        comparison = _compare(step, plan, assessment, replace(ports, no_store_writes=True), is_fetched=is_fetched)
     except Cancelled:
         raise
     except EtcdDrError as error:  # The plan may be run on another machine, which has the key and the space.
@@ -38,14 +38,18 @@ def preview_workloads(
     return with_comparison(plan, comparison.impact, comparison.discarded, advice=advice)
 
 
-def _compare(step: ProtectWorkloads, plan: Plan, ports: RecoveryPorts, *, is_fetched: bool) -> Comparison:
+def _compare(
+    step: ProtectWorkloads, plan: Plan, assessment: Assessment, ports: RecoveryPorts, *, is_fetched: bool
+) -> Comparison:
     try:
         with ports.workspaces.acquire(plan.recovery_id) as workspace:
             recorder = JournalRecorder(plan, None, ports.context, by=plan.made_by)
             execution = RecoveryExecution(plan, ports, workspace, recorder)
             if not is_fetched:
-                fetch_from_store(next(fetch for fetch in plan.steps if isinstance(fetch, FetchSnapshot)), execution)
-            return compare_workloads(step, execution)
+                fetch = next(fetch for fetch in plan.steps if isinstance(fetch, FetchSnapshot))
+                fetch_for_preview(fetch, execution, assessment)
+            reserved_bytes = reserved_workspace_bytes(ports.workspaces, assessment)
+            return compare_workloads(step, execution, reserved_bytes=reserved_bytes)
     finally:
         if not is_fetched:
             ports.workspaces.discard(plan.recovery_id)

@@ -15,6 +15,7 @@ from etcd_dr import boltdb
 from etcd_dr.boltdb.live_index import LiveIndex, LiveRecordMap, open_index
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.recovery.checks.disk_budget import MARGIN_BYTES
 from etcd_dr.domain.recovery.data_loss.discarded_writes import DiscardedWrites, summarize_discarded_writes
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import ProtectWorkloads
@@ -23,6 +24,7 @@ from etcd_dr.domain.workloads.analysis import AnalysisOptions, RecordSelector, a
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.domain.workloads.states import ComparedRecords
 from etcd_dr.errors import Cancelled, RecoveryError
+from etcd_dr.workflows.recovery.steps.disk_budget import guard_workspace_writes
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.steps.newer_states import NewerState, list_newer_states
 from etcd_dr.workflows.recovery.steps.source_data import source_file
@@ -45,15 +47,17 @@ class Comparison:
         return cls(WorkloadImpact(notes=notes), DiscardedWrites(since=since, until=since, revisions=0, notes=notes))
 
 
-def compare_workloads(step: ProtectWorkloads, execution: RecoveryExecution) -> Comparison:
-    """Raises only Cancelled."""
+def compare_workloads(
+    step: ProtectWorkloads, execution: RecoveryExecution, *, reserved_bytes: int = MARGIN_BYTES
+) -> Comparison:
+    """Compare the states, leaving `reserved_bytes` free in the state directory. Raises only Cancelled."""
     selector = RecordSelector()
     problems: list[str] = []
     with (
         _noting_failure(problems, "cannot examine the restore point"),
         open_index(source_file(execution), select=selector, stop=execution.context.raise_if_cancelled) as restored,
     ):
-        return _Comparer(step, execution, restored, selector).compare()
+        return _Comparer(step, execution, restored, selector, reserved_bytes).compare()
     return Comparison.failed(execution.plan, problems[0])
 
 
@@ -74,8 +78,14 @@ def _restore_time(plan: Plan) -> datetime:
 
 class _Comparer:
     def __init__(
-        self, step: ProtectWorkloads, execution: RecoveryExecution, restored: LiveIndex, selector: RecordSelector
+        self,
+        step: ProtectWorkloads,
+        execution: RecoveryExecution,
+        restored: LiveIndex,
+        selector: RecordSelector,
+        reserved_bytes: int,
     ) -> None:
+        self._reserved_bytes = reserved_bytes
         self._step = step
         self._execution = execution
         self._restored = restored
@@ -110,12 +120,13 @@ class _Comparer:
         with ExitStack() as stack:
             files = stack.enter_context(execution.workspace.open_download(early_copies=()))
             path = execution.workspace.path("source", "newer.db")
-            file = files.begin_file(path, overwrite=True, expected_bytes=self._size_bytes)
+            file = files.begin_file(path, overwrite=True)
             stack.callback(file.abort)
+            save = guard_workspace_writes(execution.ports.workspaces, file.write, reserved_bytes=self._reserved_bytes)
 
             def write(block: bytes) -> None:
                 self._stop()
-                file.write(block)
+                save(block)
 
             state.download(file, write)
             newer = stack.enter_context(open_index(file.path, stop=self._stop))

@@ -5,7 +5,7 @@ A check that cannot be made is reported as skipped, and does not block the recov
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import PurePosixPath
 
 from etcd_dr.concurrency import run_all
@@ -19,22 +19,19 @@ from etcd_dr.domain.recovery.checks import blockers
 from etcd_dr.domain.recovery.checks.needs import Needs
 from etcd_dr.domain.recovery.checks.platform import CheckRules, needs_by_node
 from etcd_dr.domain.recovery.execution.journal import StepFacts
-from etcd_dr.domain.text import format_size
-from etcd_dr.errors import EtcdDrError, LocalStorageFull, NodeError, NodeFault
+from etcd_dr.errors import EtcdDrError, NodeError
 from etcd_dr.hints import hint
 from etcd_dr.ports.control_plane import CheckableNode
-from etcd_dr.ports.files import Workspaces
 from etcd_dr.workflows.dependencies import ensure_configured
 from etcd_dr.workflows.nodes.examine_setup import examine_setup
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.steps.data_directories import check_restore_tool
+from etcd_dr.workflows.recovery.steps.disk_budget import check_disk_space
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.steps.settings_trial import LOG_FINDINGS, describe_trial, try_etcd_settings
 from etcd_dr.workflows.snapshots.commit import check_can_store
 from etcd_dr.workflows.store_writes import write_to_each_store
 
-LOCAL_SPACE_CHECK = "local disk space"
-_MARGIN_BYTES = 64 << 20
 _RECHECK_SECONDS = 2.0
 
 
@@ -44,7 +41,6 @@ def preflight(step: steps.Preflight, execution: RecoveryExecution) -> StepFacts:
 
 def check_needs(step: steps.Preflight, execution: RecoveryExecution, checks: CheckResults) -> StepFacts:
     facts = check_this_machine(step, execution, checks)
-    _check_node_space(step.node_bytes_needed, execution, checks)
     problems = _check_nodes(execution)
     if any(problem.severity is Severity.CRITICAL for problem in problems):
         # A crash-looping etcd holds its port for a moment, and a restarting unit is briefly inactive.
@@ -55,30 +51,14 @@ def check_needs(step: steps.Preflight, execution: RecoveryExecution, checks: Che
 
 
 def check_this_machine(step: steps.PreflightStep, execution: RecoveryExecution, checks: CheckResults) -> StepFacts:
-    """Check the store, the restore tool and the local disk space, and return the tool's version."""
+    """Check the store, the restore tool and the disk space, and return the tool's version."""
     facts: StepFacts = {}
     with checks.attempt("journal"):
         checks.add(_check_can_save(execution))
     with checks.attempt("etcd tools"):
         facts = check_restore_tool(execution)
-    if step.local_bytes_needed:
-        with checks.attempt(LOCAL_SPACE_CHECK):
-            checks.add(check_local_space(step.local_bytes_needed, execution.ports.workspaces))
+    check_disk_space(step, execution, checks)
     return facts
-
-
-def check_local_space(data_bytes: int, workspaces: Workspaces) -> Finding:
-    free_bytes = workspaces.free_bytes()
-    needed_bytes = data_bytes + _MARGIN_BYTES
-    detail = f"{format_size(free_bytes)} free, and the recovery needs {format_size(needed_bytes)}"
-    if free_bytes < needed_bytes:
-        raise LocalStorageFull(
-            f"not enough local disk space: {detail}",
-            subject=workspaces.location,
-            next_step="Free disk space on this machine, or select another directory with --state-dir DIR.",
-            context={"free_bytes": free_bytes, "needed_bytes": needed_bytes},
-        )
-    return passed_check(LOCAL_SPACE_CHECK, f"{workspaces.location} has {detail}")
 
 
 def _check_can_save(execution: RecoveryExecution) -> Finding:
@@ -104,39 +84,6 @@ def _check_can_save(execution: RecoveryExecution) -> Finding:
         )
         raise
     return passed_check("journal", "the recovery lock and journal can be written to the store")
-
-
-def _check_node_space(needed_bytes: Mapping[str, int], execution: RecoveryExecution, checks: CheckResults) -> None:
-    """Check that every node responds and has enough disk space."""
-
-    def check(name: str) -> Finding | EtcdDrError:
-        try:
-            return _check_space(name, needed_bytes.get(name, 0), execution)
-        except NodeError as error:
-            return error
-
-    names = execution.plan.required_nodes
-    for name, result in zip(names, run_all(check, names, limit=execution.limits.parallel_steps), strict=True):
-        with checks.attempt(f"node {name}"):
-            if isinstance(result, EtcdDrError):
-                raise result
-            checks.add(result)
-
-
-def _check_space(name: str, needed_bytes: int, execution: RecoveryExecution) -> Finding:
-    node = execution.node(name)
-    free_bytes = node.free_disk_bytes(deadline=execution.limits.node_deadline)
-    if free_bytes is None or not needed_bytes:
-        return passed_check(f"node {name}", f"{node.location}: the node responds")
-    detail = f"the disk has {format_size(free_bytes)} free, and the recovery needs {format_size(needed_bytes)}"
-    if free_bytes < needed_bytes:
-        raise NodeFault(
-            f"not enough disk space on the node: {detail}",
-            subject=name,
-            next_step="Free disk space on the file system that contains the data directory. Do not delete etcd's files.",
-            context={"free_bytes": free_bytes, "needed_bytes": needed_bytes},
-        )
-    return passed_check(f"node {name}", f"{node.location}: {detail}")
 
 
 def _check_nodes(execution: RecoveryExecution) -> list[Finding]:

@@ -74,6 +74,10 @@ def source_file(execution: RecoveryExecution) -> Path:
     return execution.workspace.path("source", "snapshot.db")
 
 
+def _unverified_file(execution: RecoveryExecution) -> Path:
+    return execution.workspace.path("source", "unverified.db")
+
+
 def is_fetched(step: PlanStep, execution: RecoveryExecution) -> bool:
     """Return whether the source database is as the step has left it."""
     facts = execution.recorder.progress.facts.get(step.id, {})
@@ -83,13 +87,13 @@ def is_fetched(step: PlanStep, execution: RecoveryExecution) -> bool:
     return str(execution.workspace.digest(path)) == facts.get("digest")
 
 
-def fetch_from_store(step: FetchSnapshot, execution: RecoveryExecution) -> StepFacts:
+def fetch_from_store(step: FetchSnapshot, execution: RecoveryExecution, *, with_early_copies: bool = True) -> StepFacts:
     # The plan budgets disk space for one database per member, so skip the early copies if any directory is already
     # built.
-    has_disk_space = not execution.workspace.names(execution.workspace.directory / "built")
+    makes_copies = with_early_copies and not execution.workspace.names(execution.workspace.directory / "built")
     manifest = read_source_manifest(step, execution)
     damage = _DamageRecorder(manifest, execution)
-    with execution.workspace.open_download(early_copies=early_copy_paths(execution) if has_disk_space else ()) as files:
+    with execution.workspace.open_download(early_copies=early_copy_paths(execution) if makes_copies else ()) as files:
         download = _Download(manifest, files, damage.record)
         try:
             if step.restore_point is not None:
@@ -140,6 +144,7 @@ def _fetch_snapshot(step: FetchSnapshot, execution: RecoveryExecution, download:
     path = source_file(execution)
     has_expected_size = execution.workspace.size_bytes(path) == manifest.database.size_bytes
     if not has_expected_size or execution.workspace.digest(path) != manifest.plain_digest:
+        execution.workspace.discard(path)  # The disk budget covers only one version of the file.
         fetch_snapshot(
             execution.archive(),
             manifest,
@@ -182,6 +187,7 @@ def _fetch_restore_point(
     path = source_file(execution)
     previous_facts = execution.recorder.progress.facts.get(step.id, {})
     if not (previous_facts and is_fetched(step, execution)):
+        execution.workspace.discard(path)  # The disk budget covers only one version of the file.
         _replay_change_log(planned, download, path, execution=execution)
     examination = boltdb.examine(path, with_hash_kv=True, before_bump=bool(planned_bump(execution)), check_trailer=True)
     status = _require_intact(examination, subject=f"{step.snapshot_id} with the change log applied")
@@ -294,6 +300,7 @@ def download_survivor(
     If the member cannot send a snapshot, `copy_file` copies its database file. `check` can reject the intact database.
     """
     path = source_file(execution)
+    execution.workspace.discard(_unverified_file(execution))
     streamed = _stream_survivor(step, execution, path) if step.endpoint else None
     digest = streamed or copy_file(path)
     examination = boltdb.examine(path, with_hash_kv=True, before_bump=bool(planned_bump(execution)), check_trailer=True)
@@ -317,7 +324,7 @@ def database_for_checks(execution: RecoveryExecution) -> Path:
     step = next((step for step in execution.plan.steps if isinstance(step, FetchSurvivor)), None)
     if step is None or step.id in execution.recorder.progress.done:
         return source_file(execution)
-    path = execution.workspace.path("source", "unverified.db")
+    path = _unverified_file(execution)
     if not (step.endpoint and _stream_survivor(step, execution, path)):
         node = execution.node(step.node)
         read = partial(node.read_database, deadline=execution.limits.copy_deadline(0))

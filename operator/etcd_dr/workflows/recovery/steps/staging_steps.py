@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 
 from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.recovery.steps import FetchSnapshot, PlaceData, SetDataAside, StageData, UploadSource
 from etcd_dr.domain.snapshots.manifest import Manifest
-from etcd_dr.errors import Cancelled, EtcdDrError, NodeError
+from etcd_dr.errors import Cancelled, EtcdDrError, NodeError, NodeFault
 from etcd_dr.ports.control_plane import FetchingNode
 from etcd_dr.ports.object_store import Download
 from etcd_dr.workflows.archive import Archive
@@ -27,7 +29,10 @@ def upload_source(step: UploadSource, execution: RecoveryExecution) -> StepFacts
             recovery_id=execution.recovery_id,
             deadline=execution.limits.node_deadline,
         )
-        keep_transferring(execution, upload, label=f"uploading to {step.node}", total_bytes=_source_bytes(execution))
+        with _discarding_after_fault(step.node, execution):
+            keep_transferring(
+                execution, upload, label=f"uploading to {step.node}", total_bytes=_source_bytes(execution)
+            )
     return facts
 
 
@@ -35,12 +40,24 @@ def stage_data(step: StageData, execution: RecoveryExecution) -> StepFacts:
     node = execution.node(step.node)
     built = built_directory(execution, step.member)
     deadline = execution.limits.copy_deadline(_source_bytes(execution))  # The node is silent while it verifies.
-    sent_bytes = keep_transferring(
-        execution,
-        lambda _: node.stage_data(built, recovery_id=execution.recovery_id, deadline=deadline),
-        label=step.title,
-    )
+    with _discarding_after_fault(step.node, execution):
+        sent_bytes = keep_transferring(
+            execution,
+            lambda _: node.stage_data(built, recovery_id=execution.recovery_id, deadline=deadline),
+            label=step.title,
+        )
+    execution.workspace.discard(built)  # The node has its own copy, or its own hard links.
     return {"sent_bytes": sent_bytes}
+
+
+@contextmanager
+def _discarding_after_fault(name: str, execution: RecoveryExecution) -> Iterator[None]:
+    """Free the node's disk if a transfer fails there. After a lost connection, the data is kept for the next attempt."""
+    try:
+        yield
+    except NodeFault:
+        discard_on_node(name, execution)
+        raise
 
 
 def discard_staged(step: UploadSource | StageData, execution: RecoveryExecution) -> StepFacts:
@@ -49,13 +66,16 @@ def discard_staged(step: UploadSource | StageData, execution: RecoveryExecution)
     later = (other for other in execution.plan.steps if other.node == step.node and other.phase > step.phase)
     if any(isinstance(other, StageData | SetDataAside | PlaceData) and other.id in started for other in later):
         return {}  # Undoing that step has deleted the data.
+    return discard_on_node(step.node, execution)
+
+
+def discard_on_node(name: str, execution: RecoveryExecution) -> StepFacts:
+    """Delete a node's staged data, or print a warning if that fails."""
     try:
-        execution.node(step.node).discard_staged(
-            recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline
-        )
+        execution.node(name).discard_staged(recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline)
     except NodeError as error:
         execution.ports.warn(
-            f"an unencrypted copy of the new data may remain on {step.node} ({error.message}). Delete the directories "
+            f"an unencrypted copy of the new data may remain on {name} ({error.message}). Delete the directories "
             f"named *.etcd-dr-{execution.recovery_id}.partial-* next to or inside etcd's data directory."
         )
         return {"not_deleted": error.message}
