@@ -29,7 +29,8 @@ from etcd_dr.domain.nodes.etcd import LaunchConfig
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import NO_MISSING_FILES, Candidate, MissingControlPlaneFiles, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.losses import Loss
-from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, RecoveryLock
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, JournalProgress, RecoveryLock
+from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts, PlanOrigin, extract_plan_facts
 from etcd_dr.domain.recovery.planning.new_cluster import expected_ids
 from etcd_dr.domain.recovery.planning.planner import build_plan
@@ -394,6 +395,10 @@ class RecoveryHarness(FakeEnvironment):
     def journal(self) -> Sequence[JournalEntry]:
         """The journal of the current plan, read from the store."""
         return StoreJournal(self.archive).entries(self.plan.recovery_id)
+
+    @property
+    def position(self) -> RecoveryPosition:
+        return RecoveryPosition(self.plan, JournalProgress.of(self.journal))
 
     def journal_length(self, archive: Archive) -> int:
         return len(StoreJournal(archive).entries(self.plan.recovery_id))

@@ -76,6 +76,42 @@ def test_safety_snapshot_has_the_writes_between_a_failure_and_the_resume(nodes, 
     assert "lost data" not in nodes.cli("status").out
 
 
+def test_resume_in_a_terminal_lists_what_it_stops_and_asks(nodes, monkeypatch):
+    [member] = nodes.cluster.members
+    pid = member.pid
+    with monkeypatch.context() as patch:
+        fail_after(patch, steps.StageData)
+        assert "injected" in nodes.cli("restore", "--yes", "--allow-data-loss").err
+
+    declined = nodes.spawn("recover", "resume")
+    declined.expect(r"stop etcd on m1[\s\S]+move the old data directory aside on m1")
+    declined.answer("Type the cluster name", "q")
+
+    assert declined.status_after("recover abort") == 130
+    assert member.pid == pid
+    assert "nothing is lost" in " ".join(nodes.cli("recover", "abort").err.split())
+
+    confirmed = nodes.spawn("recover", "resume")
+    confirmed.answer("Type the cluster name", "prod")
+
+    assert confirmed.status_after("recovered and verified") == 0
+
+
+def test_second_attempt_starts_above_the_revision_that_an_aborted_attempt_has_served(nodes, monkeypatch):
+    second_plan = nodes.plan("--allow-data-loss").rename(nodes.directory / "second-plan.json")
+    with monkeypatch.context() as patch:
+        fail_after(patch, steps.VerifyCluster)
+        assert "injected" in nodes.cli("restore", "--yes", "--allow-data-loss").err
+    with nodes.cluster.gateway() as gateway:
+        served = gateway.put_with_retries(b"/meanwhile", b"written")
+    assert "loses all writes" in " ".join(nodes.cli("recover", "abort").err.split())
+    assert nodes.cli("recover", "abort", "--yes").status == 0
+
+    report = nodes.cli("recover", "run", "--plan", second_plan, "--yes", "-o", "json").document["report"]
+
+    assert report["verification"]["revision"] > served
+
+
 def test_setting_that_awaits_a_restart_stops_the_restore(nodes, plane):
     [member] = nodes.cluster.members
     pid = member.pid

@@ -147,9 +147,9 @@ def test_configuration_is_sent_to_another_certificate_only_after_confirmation(st
     assert blank.fingerprint in result.error["message"]
     assert blank.received == []
     assert unconfirmed.status != 0
-    assert "still unfinished" in site("recover", "resume", stdin="q\n").err
+    assert "still unfinished" in site("recover", "resume", "--yes", stdin="q\n").err
 
-    confirmed = site("recover", "resume", stdin="yes\n")
+    confirmed = site("recover", "resume", "--yes", stdin="yes\n")
 
     assert blank.fingerprint in confirmed.err
     assert confirmed.status == 0, confirmed.err

@@ -371,7 +371,8 @@ def test_failure_warns_against_an_abort_only_if_it_discards_writes(recovery: Rec
 
     assert error.next_step.count("has been verified") == 1
     assert ("Aborting now discards all writes" in error.next_step) == creates_cluster
-    assert ("loses all writes" in RecoveryCli.for_platform("kubeadm").describe_abort(recovery.plan)) == creates_cluster
+    statement = RecoveryCli.for_platform("kubeadm").describe_abort(recovery.position, is_serving=lambda: True)
+    assert ("loses all writes" in statement) == creates_cluster
 
 
 @pytest.mark.parametrize(("failing_call", "was_served"), [("place_data", False), ("lift_fence", True)])

@@ -54,7 +54,7 @@ def event_reasons(api: FakeRequestApi) -> list[str]:
 
 
 def assert_not_started(recovery: RecoveryHarness) -> None:
-    assert recovery.node_calls <= {"inspect", "read_file", "is_etcd_running", "free_disk_bytes"}
+    assert recovery.node_calls <= {"inspect", "read_file", "is_etcd_running", "read_disk_space"}
     assert not recovery.is_locked
 
 
@@ -86,7 +86,7 @@ def test_runs_the_plan_after_its_digest_is_approved(
 def test_failed_check_blocks_the_request_before_the_approval(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:
-    recovery.control_plane.node("cp2").fail("free_disk_bytes", NodeFault("the utility pod has no tar"))
+    recovery.control_plane.node("cp2").fail("read_disk_space", NodeFault("the utility pod has no tar"))
     create_request(api)
 
     driver.reconcile()
@@ -150,6 +150,31 @@ def test_plan_is_stale_after_the_cluster_changes(
     driver.assert_phase(RequestPhase.BLOCKED, error_code="recovery.nothing_possible")
     assert_not_started(recovery)
     assert "PlanStale" in event_reasons(api)
+
+
+def test_recovery_is_aborted_and_planned_again_if_quorum_returns_during_the_preparation(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    create_request(api)
+    driver.reconcile()
+    node = recovery.control_plane.node("cp1")
+    stage_data = node.stage_data
+
+    def stage_while_quorum_returns(*args: object, **options: object) -> int:
+        recovery.quorum = QuorumStatus.HELD
+        return stage_data(*args, **options)
+
+    node.stage_data = stage_while_quorum_returns
+    first_plan = recovery.plan
+
+    approve_and_reconcile(api, driver)
+
+    assert "stop_etcd" not in recovery.node_calls
+    assert not recovery.is_locked
+    assert driver.request.phase is not RequestPhase.FAILED
+    [event] = [event for event in api.kubernetes_events if event.reason == "PlanStale"]
+    assert "regained quorum" in event.message
+    assert driver.details.plan is None or driver.details.plan.recovery_id != first_plan.recovery_id
 
 
 @pytest.mark.suite("integration")

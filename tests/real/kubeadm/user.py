@@ -23,6 +23,7 @@ _PROMPTS = {
     "condition": r"Continue with .+\? \(",
     "removed nodes": r"Leave \d+ Nodes? deleted\? \(",
     "plan": r"the plan digest \((.+?)\): ",
+    "cluster": r"Type the cluster name \((\S+?)\) to continue: ",
 }
 
 
@@ -44,7 +45,8 @@ def answer_prompts(command: list[str], *, method: str = "") -> Transcript:
     environment = {**os.environ, "COLUMNS": "200", "TERM": "xterm"}
     terminal = {"encoding": "utf-8", "timeout": 600, "dimensions": (50, 200)}
     with pexpect.spawn(command[0], command[1:], env=environment, **terminal) as child:
-        while (index := child.expect([pexpect.EOF, r"(?:q to quit|\(yes/no)\): ", _PROMPTS["plan"]])) != 0:
+        patterns = [pexpect.EOF, r"(?:q to quit|\(yes/no)\): ", _PROMPTS["plan"], _PROMPTS["cluster"]]
+        while (index := child.expect(patterns)) != 0:
             shown = child.before + child.after
             output += shown
             last_line = screen_text(shown).splitlines()[-1]
@@ -52,7 +54,7 @@ def answer_prompts(command: list[str], *, method: str = "") -> Transcript:
             assert name is not None, f"unexpected prompt:\n{screen_text(output)}"
             assert len(prompts) < 10, f"too many prompts:\n{screen_text(output)}"
             prompts.append(name)
-            child.sendline(child.match[1] if index == 2 else answers[name])
+            child.sendline(child.match[1] if index >= 2 else answers[name])
         return Transcript(child.wait(), screen_text(output + child.before), prompts)
 
 

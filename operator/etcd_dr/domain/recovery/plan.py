@@ -312,7 +312,8 @@ def extract_stopped_facts(plan: Plan, data_by_node: Mapping[str, DataState | Non
         peek = data.peek if data is not None else None
         verdict = MemberVerdict.UNKNOWN
         if peek is not None:
-            verdict = MemberVerdict.DOWN if peek.revision > INITIAL_REVISION else MemberVerdict.WIPED
+            is_still_wiped = planned.data == "empty" and peek.revision <= INITIAL_REVISION
+            verdict = MemberVerdict.WIPED if is_still_wiped else MemberVerdict.DOWN
         member = MemberFact(
             name=planned.name,
             node=planned.node,

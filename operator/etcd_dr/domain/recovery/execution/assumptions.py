@@ -148,9 +148,10 @@ class AssumptionCheck:
         """Detect lost members that are back, if they can form a quorum without the others."""
         planned_nodes = {node for step in self._plan.steps for node in step.affected_nodes}
         old_members = [member for member in self._planned.members if member.node not in self._plan.new_machines]
-        returned = [old.name for old, now in self._pairs if old.node not in planned_nodes and _has_data(now)]
-        if len(returned) >= quorum_size(len(old_members)):
-            yield f"the lost members {', '.join(returned)} are back, and can serve the old data next to the new cluster"
+        outside = [old for old, now in self._pairs if old.node not in planned_nodes and _has_data(now)]
+        if len(outside) >= quorum_size(len(old_members)) and not all(map(_has_data, outside)):
+            names = ", ".join(member.name for member in outside)
+            yield f"the lost members {names} are back, and can serve the old data next to the new cluster"
 
     def _new_writes(self) -> Iterator[str]:
         """Detect writes that the stated loss does not cover. They are found even if quorum has been lost again."""
