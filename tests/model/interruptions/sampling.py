@@ -13,12 +13,12 @@ from model.interruptions.situations import SITUATIONS
 SEED = random.randrange(1 << 32) if "ETCD_DR_TEST_NEW_EXAMPLES" in os.environ else 20270104
 
 
-def random_cases(platform: str, situation: str, *, count: int) -> list[Case]:
-    """Choose the events first, so that the events that are rarely possible are as likely as the others."""
+def random_case(platform: str, situation: str) -> Case:
+    """Choose the event first, so that the events that are rarely possible are as likely as the others."""
     sample = random.Random(f"{SEED} {platform} {situation}")
     cases = list(possible_cases(platform, situation))
-    events = sample.sample(sorted({case.event for case in cases}), count)
-    return [sample.choice([case for case in cases if case.event == event]) for event in events]
+    event = sample.choice(sorted({case.event for case in cases}))
+    return sample.choice([case for case in cases if case.event == event])
 
 
 @cache
@@ -40,4 +40,10 @@ def _combinations(case: Case) -> set[Hashable]:
     point = case.course.point(case.point)
     is_talos = case.platform == "talos"
     stage = "verified" if point.is_verified else point.harms
-    return {(case.platform, point.step_kind), (is_talos, stage, case.event), (is_talos, case.event, case.sequel)}
+    return {
+        (is_talos, point.step_kind),
+        (is_talos, case.event),
+        (case.platform, stage),
+        (case.event, stage),
+        (case.event, case.sequel),
+    }

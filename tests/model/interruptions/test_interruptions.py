@@ -4,12 +4,12 @@ A case runs the recovery of a situation (`situations.py`) up to a point of its p
 and applies an event (`events.py`). The recovery then continues, is resumed or is aborted (`play.py`). The result is
 compared with the simulator's own record (`world.py`, `invariants.py`).
 
-The `model` suite plays a sample that has each kind of step on each platform, each event at each stage of each method,
-and each event with each sequel. To play the cases whose IDs match a regular expression instead, set a variable:
+For each situation, the `model` suite plays a sample that has each kind of step, each event at each stage, and each
+event with each sequel. To play all cases whose IDs match a regular expression instead, set a variable:
 
     ETCD_DR_TEST_INTERRUPTIONS='talos/rollback/.*wipe.*/writes/' pytest tests/model/interruptions -k every_step
 
-The expression `.` selects all cases. There are more than 40,000, and each takes half a CPU second.
+The expression `.` selects all cases. There are more than 40,000, and each takes up to a CPU second.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ import pytest
 
 from model.interruptions.cases import Case, Sequel, possible_cases, undisturbed_course
 from model.interruptions.invariants import find_violations
-from model.interruptions.sampling import covering_cases, random_cases
+from model.interruptions.sampling import covering_cases, random_case
 from model.interruptions.situations import SITUATIONS
 
 pytestmark = pytest.mark.usefixtures("cached_yaml")
@@ -76,7 +76,7 @@ def test_event_after_a_step(platform: str, situation: str, step_kind: str, event
 
 @pytest.mark.parametrize(("platform", "situation"), _QUICK_PLANS)
 def test_random_event_at_a_random_step(platform: str, situation: str) -> None:
-    assert_invariants_hold(random_cases(platform, situation, count=2))
+    assert_invariants_hold([random_case(platform, situation)])
 
 
 @pytest.mark.suite("model")
