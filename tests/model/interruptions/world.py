@@ -140,7 +140,7 @@ class World:
         self.machines: dict[str, Machine] = {}
         self.truth = Truth()
         self.lock = threading.RLock()
-        self.term = 2
+        self.term = 3  # The term in the files of `EtcdDatabase`.
         self._leaders: dict[int, Machine] = {}
         self._write_numbers = count(1)
 
