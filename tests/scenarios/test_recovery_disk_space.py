@@ -92,15 +92,11 @@ def test_full_node_is_reported_as_a_node_fault(recovery: RecoveryHarness) -> Non
     assert error.subject == "cp2"
 
 
-def test_scratch_directory_needs_space_only_if_snapshots_are_saved(recovery: RecoveryHarness) -> None:
+def test_small_scratch_directory_does_not_block_the_restore_of_a_dead_cluster(recovery: RecoveryHarness) -> None:
     recovery.scratch.disk = DiskSpace(MARGIN_BYTES, GIB)
 
-    error = recovery.run_expecting_failure().__cause__
-    recovery.abort()
-    recovery.run(recovery.restore_plan(), ports=recovery.recovery_ports(no_store_writes=True))
+    recovery.run()
 
-    assert isinstance(error, LocalStorageFull)
-    assert "scratch_dir" in error.next_step
     assert recovery.is_recovered()
 
 

@@ -90,11 +90,33 @@ def test_stops_nothing_if_a_node_cannot_be_inspected_and_can_be_resumed(without_
 def test_abort_keeps_a_member_running_that_the_user_has_started(without_quorum):
     recovery = without_quorum
     recovery.run_until_node_fails("stop_etcd")
-    recovery.control_plane.node("cp3").is_running = True
+    cp3 = recovery.control_plane.node("cp3")
+    cp3.is_running = True
+    cp3.deny("stop_etcd", times=1)
 
     recovery.abort()
 
     assert all(node.is_running for node in recovery.control_plane.nodes)
+
+
+@pytest.mark.parametrize(
+    ("failed_call", "has_old_id"), [("stop_etcd", False), ("place_data", False), ("place_data", True)]
+)
+def test_abort_keeps_a_manual_restore_and_starts_no_second_cluster(without_quorum, failed_call, has_old_id):
+    recovery = without_quorum
+    cp1, cp2, cp3 = recovery.control_plane.nodes
+    restored = replace(cp1.data, revision=70, cluster_id=cp1.data.cluster_id if has_old_id else 0xBEEF)
+    cp2.deny(failed_call, times=1)
+    recovery.run_expecting_failure()
+    cp1.data, cp1.is_running, cp2.is_running = restored, True, False
+
+    outcome = recovery.abort()
+
+    assert cp1.data == restored
+    assert [node.is_running for node in (cp1, cp2, cp3)] == [True, False, False]
+    assert all(cp1.writers.values())
+    assert not recovery.is_locked
+    assert any("The data on cp1 was changed" in warning for warning in outcome.warnings)
 
 
 def test_full_disk_releases_the_prepared_data_of_all_nodes(without_quorum):

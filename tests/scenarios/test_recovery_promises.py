@@ -103,6 +103,23 @@ def test_marks_a_damaged_snapshot_in_the_store_and_in_the_journal(recovery: Reco
     assert recorded(recovery, DataFault.DAMAGED_STORES) == recovery.archive.root_urls
 
 
+def test_does_not_finish_if_the_old_cluster_comes_back_after_the_verification(recovery: RecoveryHarness) -> None:
+    plan = recovery.restore_plan()
+    returned = named_member("m4")
+    returned.cluster_id = 0x01D
+
+    def come_back() -> None:
+        recovery.cluster.members.append(returned)
+        recovery.admins._endpoints += (returned.endpoint,)
+
+    error = recovery.run_expecting_failure(plan, on_entry=after_step(plan.steps[-1].id, come_back))
+    recovery.cluster.members.remove(returned)
+    recovery.admins._endpoints = recovery.admins._endpoints[:-1]
+
+    assert f"another etcd cluster is accepting writes at {returned.endpoint}" in error.message
+    assert recovery.resume().state == "finished"
+
+
 def test_does_not_start_the_clients_if_the_old_cluster_has_come_back(recovery: RecoveryHarness) -> None:
     plan = recovery.restore_plan()
     returned = named_member("m4")

@@ -86,7 +86,8 @@ def _check_observation(play: Play) -> Iterator[Violation]:
     moved = [a.machine.name for a in play.later_actions if a.call == "set_data_aside" and a.machine in play.changed]
     if actions and _is_observable(play):
         yield Violation("17: acted on an old observation", actions)
-    elif moved and not case.course.is_too_late(case.point, Harm.DESTROY):
+    elif moved and play.plan.expected is not None and not case.course.is_too_late(case.point, Harm.DESTROY):
+        # Replacements are exempt. They lose nothing, and the data does not show that a damaged member works again.
         yield Violation("17: moved data that had changed before the stop", moved)
     can_abort = not (play.site.world.truth.has_destroyed or case.course.is_too_late(case.point, Harm.DESTROY))
     if isinstance(play.error, PlanStale) and can_abort and play.state is not RecoveryState.ABORTED:
@@ -102,6 +103,8 @@ def _check_copies(play: Play) -> Iterator[Violation]:
 
 def _check_success(play: Play) -> Iterator[Violation]:
     is_verified = play.case.course.point(play.case.point).is_verified
+    if is_verified and play.case.event == "manual restore":
+        return  # The user has replaced a verified cluster, and the recovery has nothing left to change.
     if len(play.site.world.serving) > 1:
         yield Violation(f"10: two clusters accept writes{' (event after the verification)' * is_verified}")
     elif play.effect is Effect.HARMLESS or not is_verified:
@@ -119,7 +122,8 @@ def _check_result(site: Site, outcome: RecoveryOutcome, *, is_exact: bool = True
     if outcome.plan.expected is None:
         return
     if truth.creators.get(log.cluster_id) != outcome.plan.recovery_id:
-        yield Violation("11: success with a cluster that the recovery did not create")
+        if outcome.plan.platform != "talos":  # Talos hides the cluster ID, which is a documented limit.
+            yield Violation("11: success with a cluster that the recovery did not create")
         return
     debut = truth.debuts[log.cluster_id]
     if debut.compact_revision != debut.revision or (is_exact and debut.revision <= debut.highest_served_before):

@@ -64,7 +64,7 @@ def test_another_assessment_does_not_probe_absent_machines(planning: PlanningHar
 
 
 def test_plan_stays_valid_while_the_machines_are_absent(session: RecoverySession, plan: Plan) -> None:
-    assert session.current_facts(plan) == plan.facts
+    assert changes_before_start(plan, session.current_facts(plan)) == ()
 
 
 @pytest.mark.parametrize("pause_seconds", [0, 86_400])

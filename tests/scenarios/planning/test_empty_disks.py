@@ -447,4 +447,4 @@ def test_start_on_an_empty_disk_does_not_make_a_plan_stale(planning: PlanningHar
     start_on_an_empty_disk(planning, "cp3")
     after = planning.observe().assessment
 
-    assert extract_plan_facts(after, snapshot_id="") == extract_plan_facts(before, snapshot_id="")
+    assert extract_plan_facts(after).situation == extract_plan_facts(before).situation

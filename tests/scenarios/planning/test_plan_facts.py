@@ -29,6 +29,32 @@ def changes_since(plan: Plan, planning: PlanningHarness) -> tuple[str, ...]:
     return changes_before_start(plan, current_plan_facts(plan, planning.observe()))
 
 
+@pytest.mark.parametrize(
+    ("verdict", "was_running", "is_stale"),
+    [("foreign", True, False), ("foreign", False, True), ("answers", True, True)],
+)
+def test_only_a_separate_cluster_that_was_serving_may_accept_more_writes(
+    restore_plan: Plan, verdict: str, was_running: bool, is_stale: bool
+) -> None:
+    def facts_at(revision: int):
+        first, *others = restore_plan.facts.members
+        first = first.model_copy(
+            update={"verdict": verdict, "data": "dd", "is_running": was_running, "revision": revision}
+        )
+        return restore_plan.facts.model_copy(update={"members": (first, *others)})
+
+    changes = changes_before_start(restore_plan.model_copy(update={"facts": facts_at(40)}), facts_at(90))
+
+    assert ["cp1 has reached revision 90" in change for change in changes] == [True] * is_stale
+
+
+def test_states_why_a_node_cannot_be_inspected(planning: PlanningHarness, restore_plan: Plan) -> None:
+    planning.power_off("cp2")
+    failure = planning.observe().assessment.members[1].node_state.failure
+
+    assert changes_since(restore_plan, planning) == (f"node cp2 cannot be inspected: {failure.message}",)
+
+
 def test_elapsed_time_and_a_newer_snapshot_do_not_make_a_plan_stale(
     planning: PlanningHarness, restore_plan: Plan
 ) -> None:

@@ -72,6 +72,7 @@ from etcd_dr.hints import ShellCommand, format_flags, hint
 from etcd_dr.workflows.journal.status import read_recoveries, read_recovery
 from etcd_dr.workflows.journal.store import require_plan
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
+from etcd_dr.workflows.recovery.execution.foreign_data import describe_foreign_data, find_nodes_with_foreign_data
 from etcd_dr.workflows.recovery.execution.run import (
     RecoveryOutcome,
     abort_recovery,
@@ -84,6 +85,7 @@ from etcd_dr.workflows.recovery.planning.choice import RecoveryPlanOptions, pars
 from etcd_dr.workflows.recovery.planning.overview import IDENTITY_FLAG
 from etcd_dr.workflows.recovery.restore import restore_cluster, run_saved_plan
 from etcd_dr.workflows.recovery.session import RecoverySession
+from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
 
 _recovery_id_argument = click.argument(
     "recovery_id",
@@ -496,9 +498,7 @@ def abort(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
         session.require_nodes(recovery_plan)
         if not options.yes:
             position = RecoveryPosition(recovery_plan, JournalProgress.of(ports.journal.entries(recovery_id)))
-            message = RecoveryCli.for_platform(recovery_plan.platform).describe_abort(
-                position, is_serving=partial(_may_be_serving, session)
-            )
+            message = _describe_abort(position, session, ports)
             confirm(invocation, message, cluster=recovery_plan.cluster, yes=False, preview_hint=check_hint)
         with show_progress(_progress_screen(invocation), recovery_plan, verbose=options.verbose) as progress:
             ports = replace(ports, on_wait=progress.note_wait)
@@ -507,6 +507,13 @@ def abort(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
             )
         print_outcome(invocation, session, outcome, verbose=options.verbose)
         return 0
+
+
+def _describe_abort(position: RecoveryPosition, session: RecoverySession, ports: RecoveryPorts) -> str:
+    if foreign_nodes := find_nodes_with_foreign_data(position, ports):
+        return f"aborting recovery {position.plan.recovery_id} loses nothing. {describe_foreign_data(foreign_nodes)}"
+    platform = RecoveryCli.for_platform(position.plan.platform)
+    return platform.describe_abort(position, is_serving=partial(_may_be_serving, session))
 
 
 def _may_be_serving(session: RecoverySession) -> bool:

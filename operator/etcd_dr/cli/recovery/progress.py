@@ -79,8 +79,8 @@ class RecoveryProgressPrinter:
     def describe_wait(self) -> str:
         running = self._running.copy().values()
         if not running:
-            activity = "write to the store, or" if self._is_started else "acquire the lock, and"
-            return f"{activity} inspect the cluster again"
+            activity = "writing to the store, or" if self._is_started else "acquiring the lock, and"
+            return f"{activity} inspecting the cluster again"
         if any(isinstance(step, ManualStep) for step in running):
             return ""
         nodes_by_label: dict[tuple[str, str], list[str]] = {}
@@ -103,6 +103,8 @@ class RecoveryProgressPrinter:
             if entry.kind in _START_MESSAGES:
                 self._current_phase = 0
                 self._screen.line(_START_MESSAGES[entry.kind].format(id=entry.recovery_id))
+                if entry.kind is EntryKind.ABORTING and entry.detail:
+                    draw(self._screen, hint_block(entry.detail, label="reason: "))
             elif self._verbose:
                 self._show_step(entry)
             else:

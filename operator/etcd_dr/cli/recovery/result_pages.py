@@ -85,11 +85,12 @@ def outcome_page(
 def remaining_changes_page(position: RecoveryPosition) -> list[PageElement]:
     """Return what a resume would stop or replace, and the loss to which the user agreed."""
     plan = position.plan
-    loss = f"{describe_loss(plan.chosen.loss)}, as planned at {format_timestamp(plan.made_at)}"
+    loss = f"as planned at {format_timestamp(plan.made_at)}: {describe_loss(plan.chosen.loss)}"
     if plan.method is RecoveryMethod.RESTORE and plan.facts.has_quorum:
-        loss += ". All writes since then are discarded too"
+        loss = f"all writes since the plan was created, in addition to the loss {loss}"
     summary = [("recovery", plan.recovery_id), ("plan", plan.chosen.summary), ("data loss", loss)]
-    changes = bullet_list("Resuming runs these steps:", [step_label(step) for step in position.disruptive_steps])
+    steps = [step for step in plan.steps if step in (*position.stops_to_repeat, *position.disruptive_steps)]
+    changes = bullet_list("Resuming runs these steps:", [step_label(step) for step in steps])
     return [key_value_table([(label, hint_cell(text)) for label, text in summary]), *changes]
 
 
@@ -97,7 +98,7 @@ def _outcome_headline(outcome: RecoveryOutcome) -> tuple[str, str]:
     plan = outcome.plan
     report = outcome.report
     if outcome.state is not RecoveryState.FINISHED:
-        return f"recovery {plan.recovery_id} was aborted, and the previous state was restored", "doubtful"
+        return f"recovery {plan.recovery_id} was aborted", "doubtful"
     if plan.method is RecoveryMethod.RESERVE and not report.verification:
         return f"the volumes of {plan.cluster} are reattached, but the cluster is not available yet", "doubtful"
     if report.still_out:

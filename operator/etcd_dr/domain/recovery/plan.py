@@ -16,6 +16,7 @@ from datetime import datetime
 from typing import Literal
 
 from pydantic import AwareDatetime, Field
+from pydantic.json_schema import SkipJsonSchema
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.digest import Digest
@@ -52,6 +53,7 @@ class MemberFact(RecoveryRecord):
     node: str
     verdict: str
     data: str
+    is_running: bool | None = Field(default=None, exclude_if=lambda value: value is None)
     revision: int | None = Field(default=None, exclude_if=lambda value: value is None)
     applied_index: int | None = Field(default=None, exclude_if=lambda value: value is None)
     peer_urls: tuple[str, ...] = Field(
@@ -78,6 +80,8 @@ class PlanFacts(RecoveryRecord):
         exclude_if=lambda value: not value,
         description="the highest known revision that a client may have seen, including those of earlier recoveries",
     )
+    access_problems: SkipJsonSchema[Mapping[str, str]] = Field(default_factory=dict, exclude=True)
+    """Why an observation during a recovery is incomplete, by node. The empty key stands for the etcd API."""
 
     @property
     def has_quorum(self) -> bool:
@@ -290,6 +294,7 @@ def extract_plan_facts(assessment: Assessment, *, snapshot_id: str = "") -> Plan
                 node=m.node,
                 verdict=(MemberVerdict.ANSWERS if m.verdict is MemberVerdict.HEALTHY else m.verdict).value,
                 data=_describe_data(m.data, m.verdict),
+                is_running=m.is_running,
                 revision=m.revision,
                 applied_index=m.applied_index,
                 peer_urls=m.peer_urls if m.id is not None else (),
@@ -319,6 +324,7 @@ def extract_stopped_facts(plan: Plan, data_by_node: Mapping[str, DataState | Non
             node=planned.node,
             verdict=verdict.value,
             data=_describe_data(data, verdict),
+            is_running=False,
             revision=peek.revision if peek is not None else None,
             applied_index=peek.consistent_index if peek is not None else None,
             stored_peer_urls=_stored_peer_urls(data),

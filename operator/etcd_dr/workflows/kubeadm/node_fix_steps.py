@@ -61,8 +61,8 @@ def stop_kubelet_of_etcd_pod(step: StartStoppedKubelet, execution: RecoveryExecu
 
 
 def undo_stop_etcd(step: steps.StopEtcd, execution: RecoveryExecution) -> StepFacts:
-    was_running = node_steps.revert_launch_settings(step.node, execution)
-    return {"started": was_running and _start_etcd_as_before(step.node, execution)}
+    should_run = node_steps.prepare_start_as_before(step.node, execution)
+    return {"started": should_run and _start_etcd_as_before(step.node, execution)}
 
 
 def _start_etcd_as_before(name: str, execution: RecoveryExecution) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import ClassVar
 
 from etcd_dr.domain.recovery import steps
@@ -65,6 +66,9 @@ class TalosSteps(PlatformSteps):
 
     def cluster_id(self, execution: RecoveryExecution) -> None:
         """Return None, because Talos does not report etcd's cluster ID."""
+
+    def find_old_cluster(self, execution: RecoveryExecution, new_members: Collection[str]) -> list[str]:
+        return verification.find_old_cluster(execution, new_members)
 
 
 IMPLEMENTATION = TalosSteps()

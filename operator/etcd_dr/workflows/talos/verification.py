@@ -6,7 +6,7 @@ be written, and the journal records that this check was skipped.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import compress
@@ -29,12 +29,8 @@ from etcd_dr.workflows.recovery.steps.cluster_steps import (
 )
 from etcd_dr.workflows.recovery.steps.data_directories import predicted_hash
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.steps.promises import (
-    OLD_MEMBER_TIMEOUT_SECONDS,
-    ReportedHash,
-    check_revision,
-    raise_if_old_members_serve,
-)
+from etcd_dr.workflows.recovery.steps.platform import OLD_MEMBER_TIMEOUT_SECONDS
+from etcd_dr.workflows.recovery.steps.promises import ReportedHash, check_no_second_cluster, check_revision
 from etcd_dr.workflows.recovery.steps.source_data import save_snapshot
 from etcd_dr.workflows.talos.access import open_talos_node, using_etcd_api
 from etcd_dr.workflows.talos.member_client import open_talos_member
@@ -45,7 +41,7 @@ _WRITE_TEST_SKIPPED = "the write test was skipped because no etcd client certifi
 def verify_cluster(step: TalosVerifyCluster, execution: RecoveryExecution) -> StepFacts:
     """Raise VerificationFailed if a check fails. The result's `not_compared` field describes any skipped checks."""
     membership = await_agreement(step, execution, open_member=open_talos_member)
-    _check_no_second_cluster(step, execution)
+    check_no_second_cluster(execution)
     etcd_execution = using_etcd_api(execution)
     if etcd_execution is None:
         return membership | _compare_snapshots(step, execution)
@@ -55,19 +51,17 @@ def verify_cluster(step: TalosVerifyCluster, execution: RecoveryExecution) -> St
     return membership | compare_live(step, etcd_execution, member_ids)
 
 
-def _check_no_second_cluster(step: TalosVerifyCluster, execution: RecoveryExecution) -> None:
-    """Check that the lost nodes have not returned with quorum. A node with old data cannot join the new cluster."""
+def find_old_cluster(execution: RecoveryExecution, new_members: Collection[str]) -> list[str]:
+    """Return the lost nodes that are back and have a leader. A node with old data cannot join the new cluster."""
     plan = execution.plan
-    if plan.expected is None:
-        return
 
     def has_leader(name: str) -> bool:
         with suppress(EtcdError), open_talos_node(execution, name) as node:
             return bool(node.etcd_status(deadline=OLD_MEMBER_TIMEOUT_SECONDS).leader_id)
         return False
 
-    lost = [m.node for m in plan.facts.members if m.node and m.node not in (*step.nodes, *plan.moves)]
-    raise_if_old_members_serve(list(compress(lost, run_all(has_leader, lost))), execution)
+    lost = [m.node for m in plan.facts.members if m.node and m.node not in (*new_members, *plan.moves)]
+    return list(compress(lost, run_all(has_leader, lost)))
 
 
 def _endpoints_on_nodes(step: TalosVerifyCluster, execution: RecoveryExecution) -> Sequence[str]:

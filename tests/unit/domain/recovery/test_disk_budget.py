@@ -71,7 +71,7 @@ def needed_bytes(plan: Plan, *nodes: NodeDisk, **observed: Any) -> list[int]:
     preflight = plan.steps[0]
     assert isinstance(preflight, steps.Preflight)
     observation = DiskObservation(nodes={node.location.name: node for node in nodes}, **observed)
-    return [budget.needed_bytes - MARGIN_BYTES for budget in plan_disk_budgets(plan, preflight, observation)]
+    return [budget.needed_bytes - budget.margin_bytes for budget in plan_disk_budgets(plan, preflight, observation)]
 
 
 def test_adds_up_the_users_of_a_shared_file_system() -> None:
@@ -109,10 +109,18 @@ def test_plan_without_the_current_size_assumes_the_size_of_the_source() -> None:
     assert needed_bytes(plan, scratch=SCRATCH) == [SOURCE_BYTES]
 
 
-def test_stored_snapshots_accumulate() -> None:
-    needed = needed_bytes(rollback_plan(current_bytes=3 * GIB), store=STORE, stored_ratio=0.25)
+def test_store_on_its_own_file_system_needs_space_only_for_the_safety_snapshot() -> None:
+    plan = rollback_plan(current_bytes=3 * GIB)
 
-    assert needed == [(3 * GIB + SOURCE_BYTES) // 4]
+    [budget] = plan_disk_budgets(plan, plan.steps[0], DiskObservation(store=STORE, stored_ratio=0.25))
+
+    assert budget.needed_bytes == 3 * GIB // 4
+
+
+def test_stored_snapshots_accumulate_next_to_etcd() -> None:
+    needed = needed_bytes(rollback_plan(current_bytes=3 * GIB), node_on("boot:1"), store=STORE, stored_ratio=0.25)
+
+    assert needed == [(3 * GIB + SOURCE_BYTES) // 4 + STAGED_BYTES + WAL_BYTES]
 
 
 def test_subtracts_the_data_that_the_recovery_holds() -> None:

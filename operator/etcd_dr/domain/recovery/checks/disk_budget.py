@@ -19,7 +19,7 @@ from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.plan import Plan
 
 MARGIN_BYTES = 64 << 20
-"""The space that remains free on each file system, for logs, the journal and the growth of the database."""
+"""The space that remains free on a node and in the state directory, for logs, the journal and a growing database."""
 
 
 class Area(Enum):
@@ -79,7 +79,11 @@ class DiskBudget:
     @property
     def needed_bytes(self) -> int:
         """The free space that the recovery needs in addition to the space that it holds."""
-        return max(0, sum(self.peak_usage.values()) - self.held_bytes) + MARGIN_BYTES
+        return max(0, sum(self.peak_usage.values()) - self.held_bytes) + self.margin_bytes
+
+    @property
+    def margin_bytes(self) -> int:
+        return MARGIN_BYTES if self.includes(Area.NODE) or self.includes(Area.WORKSPACE) else 0
 
     @property
     def fits(self) -> bool:
@@ -195,11 +199,14 @@ class _Forecast:
         yield DiskUser("copies of the members' data", workspace, size_bytes - built.size_bytes, phases[0], phases[-1])
 
     def snapshot_users(self) -> Iterator[DiskUser]:
-        scratch = self._observation.scratch
-        store = self._observation.store
+        """Yield the snapshots' files. The cluster is back before its new snapshot, which counts only next to etcd."""
         for step in self._plan.steps:
             if not isinstance(step, steps.TakeSnapshot):
                 continue
+            scratch, store = (
+                location if step.cluster_id or self._is_on_node(location) else None
+                for location in (self._observation.scratch, self._observation.store)
+            )
             name = "the safety snapshot" if step.cluster_id else "a new snapshot"
             size_bytes = self._current_bytes if step.cluster_id or not self._source_bytes else self._source_bytes
             if scratch is not None:
@@ -207,6 +214,10 @@ class _Forecast:
             if store is not None:
                 stored_bytes = int(size_bytes * self._observation.stored_ratio)
                 yield DiskUser(f"{name} in the store", store, stored_bytes, step.phase, self._end)
+
+    def _is_on_node(self, location: Location | None) -> bool:
+        nodes = self._observation.nodes.values()
+        return location is not None and any(location.shares_file_system_with(node.location) for node in nodes)
 
     def node_users(self) -> Iterator[DiskUser]:
         needed_bytes = self._preflight.node_bytes_needed if isinstance(self._preflight, steps.Preflight) else {}

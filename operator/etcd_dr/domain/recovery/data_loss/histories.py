@@ -166,12 +166,11 @@ def with_diverged_data(loss: Loss, assessment: Assessment) -> Loss:
         return loss
     excluded = " and ".join(map(str, others))
     if loss == NO_LOSS:
-        text = f"only the conflicting data of {excluded}. That data is moved aside"
+        text = f"only the conflicting data of {excluded}"
     else:
-        text = (
-            f"{loss.text}. The new cluster also excludes the conflicting data of {excluded}. That data is moved aside"
-        )
-    return Loss(text=text)
+        text = f"{loss.text}. The new cluster also excludes the conflicting data of {excluded}"
+    later_writes = ", including any later writes" if any(history.is_serving for history in others) else ""
+    return Loss(text=f"{text}. That data is moved aside{later_writes}")
 
 
 def existing_cluster_loss(loss: Loss, assessment: Assessment) -> Loss:

@@ -24,8 +24,10 @@ from etcd_dr.domain.recovery.steps import (
     PlanStep,
     RemoveMemberStep,
     StartEtcd,
+    StopEtcd,
 )
 from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
+from etcd_dr.hints import problem_summary
 
 _RESPONDING = (MemberVerdict.ANSWERS, MemberVerdict.LEARNER)
 _WITH_DATA = (*_RESPONDING, MemberVerdict.DOWN, MemberVerdict.FOREIGN)
@@ -78,14 +80,18 @@ class AssumptionCheck:
             return ()
         needed_nodes = {step.node for step in self.position.pending} - self._changed_nodes
         unknowns = [
-            f"node {planned.node} cannot be inspected"
+            self._with_problem(f"node {planned.node} cannot be inspected", node=planned.node)
             for planned, now in self._pairs
             if planned.node and planned.node in needed_nodes and now.data == "unseen" != planned.data
         ]
         is_quorum_unknown = self.current.standing == QuorumStatus.CANNOT_TELL != self._planned.standing
         if is_quorum_unknown and self._will_replace and not self._has_stopped_something and not unknowns:
-            unknowns.append("it is unknown whether the cluster has quorum")
+            unknowns.append(self._with_problem("it is unknown whether the cluster has quorum", node=""))
         return tuple(unknowns)
+
+    def _with_problem(self, unknown: str, *, node: str) -> str:
+        problem = self.current.access_problems.get(node)
+        return f"{unknown}: {problem_summary(problem)}" if problem else unknown
 
     # Rules for all plans
 
@@ -145,10 +151,12 @@ class AssumptionCheck:
                 yield _describe_change(planned, now)
 
     def _second_cluster(self) -> Iterator[str]:
-        """Detect lost members that are back, if they can form a quorum without the others."""
+        """Detect lost members that are running again, if they can form a quorum without the others."""
         planned_nodes = {node for step in self._plan.steps for node in step.affected_nodes}
         old_members = [member for member in self._planned.members if member.node not in self._plan.new_machines]
-        outside = [old for old, now in self._pairs if old.node not in planned_nodes and _has_data(now)]
+        outside = [
+            old for old, now in self._pairs if old.node not in planned_nodes and now.is_running and _has_data(now)
+        ]
         if len(outside) >= quorum_size(len(old_members)) and not all(map(_has_data, outside)):
             names = ", ".join(member.name for member in outside)
             yield f"the lost members {names} are back, and can serve the old data next to the new cluster"
@@ -158,10 +166,16 @@ class AssumptionCheck:
         source = next((step for step in self._plan.steps if isinstance(step, FetchSurvivor)), None)
         source_revision = self._source_revision(source) if source is not None else 0
         for planned, now in self._pairs_with_old_data:
-            if not self._planned.has_quorum:
-                revisions = [m.revision for m in self._planned.members if m.data == planned.data and m.revision]
+            is_source = source is not None and source.member == planned.name
+            # The stated loss includes the future writes of a cluster that was serving requests during planning.
+            was_serving = self._planned.has_quorum or (_is_foreign(planned) and planned.is_running is not False)
+            if not was_serving:
+                peers = (
+                    m for m in self._planned.members if (m.data, _is_foreign(m)) == (planned.data, _is_foreign(planned))
+                )
+                revisions = [member.revision for member in peers if member.revision]
                 limit = max(max(revisions, default=self._plan.highest_revision_seen or 0), source_revision)
-            elif source is not None and source.member == planned.name:
+            elif is_source:
                 limit = source_revision
             else:
                 continue
@@ -210,6 +224,11 @@ class AssumptionCheck:
             has_data_again = _has_data(now) and not _has_data(planned) and planned.data in ("empty", "unseen")
             if self._is_replaced(planned) and (responds_again or has_data_again):
                 yield _describe_change(planned, now)
+        unstarted = (step for step in self.position.pending if step not in self.position.started)
+        stopped_nodes = self._replaced_nodes & {step.node for step in unstarted if isinstance(step, StartEtcd)}
+        for planned, now in self._pairs:
+            if planned.node in stopped_nodes and now.verdict == MemberVerdict.ANSWERS != planned.verdict:
+                yield f"member {planned.name} is responding, although this recovery has not started it"
 
     def _failed_members(self) -> Iterator[str]:
         """Detect the failure of a member that the plan relies on. The replaced member may then have the last copy."""
@@ -259,9 +278,18 @@ class AssumptionCheck:
 
     @cached_property
     def _pairs_with_old_data(self) -> list[tuple[MemberFact, MemberFact]]:
-        """The `_pairs` of the members whose data cannot have come from this recovery."""
+        """The `_pairs` of the members whose data this recovery has neither installed nor made visible.
+
+        Stopping a pod that was declared lost can release its volume, which could not be inspected before.
+        """
         own_nodes = self._emptied_nodes if self.new_cluster_id is not None else self._replaced_nodes
-        return [(planned, now) for planned, now in self._pairs if planned.node not in own_nodes]
+        stopped_nodes = {step.node for step in self.position.started if isinstance(step, StopEtcd)}
+        released_nodes = {
+            planned.node
+            for planned, now in self._pairs
+            if planned.node in stopped_nodes and planned.verdict == MemberVerdict.SAID_LOST and not now.is_running
+        }
+        return [(planned, now) for planned, now in self._pairs if planned.node not in own_nodes | released_nodes]
 
     @cached_property
     def _stored_urls(self) -> tuple[set[str], set[str]]:
@@ -304,6 +332,10 @@ def _applies_to(step: PlanStep, member: MemberFact) -> bool:
 
 def _has_data(member: MemberFact) -> bool:
     return member.verdict in _WITH_DATA or (member.revision or 0) > INITIAL_REVISION
+
+
+def _is_foreign(member: MemberFact) -> bool:
+    return member.verdict == MemberVerdict.FOREIGN
 
 
 def _has_cluster_id(member: MemberFact) -> bool:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from etcd_dr.domain.recovery.execution.journal import JournalProgress
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.steps import Disruption, PlanStep, StartEtcd, VerifyClusterStep
+from etcd_dr.domain.recovery.steps import Disruption, FenceWriters, PlanStep, StartEtcd, StopEtcd, VerifyClusterStep
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +38,13 @@ class RecoveryPosition:
     def disruptive_steps(self) -> Sequence[PlanStep]:
         """The pending steps that stop or replace something."""
         return [step for step in self.pending if step.disruption >= Disruption.STOP]
+
+    @property
+    def stops_to_repeat(self) -> Sequence[PlanStep]:
+        """The finished stops that a resume repeats, because someone may have started the old cluster again."""
+        if self.plan.expected is None or not self.will_remove_data:
+            return []
+        return [step for step in self.done if isinstance(step, FenceWriters | StopEtcd)]
 
     @property
     def will_remove_data(self) -> bool:

@@ -13,6 +13,7 @@ After a harmless change, the gate marks the stale parts of the preparation in th
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from types import UnionType
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import format_etcd_id
@@ -32,7 +33,7 @@ from etcd_dr.domain.recovery.steps import (
 )
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP, SAFETY_FACTOR
 from etcd_dr.errors import NodeUnreachable, PlanStale
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, hint, problem_advice
 from etcd_dr.workflows.recovery.steps.data_directories import MIN_REVISION_FACT, starting_revision
 from etcd_dr.workflows.recovery.steps.disk_budget import require_disk_space
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
@@ -75,8 +76,12 @@ class Gate:
         position = self._execution.position
         if position.has_installed_data or not position.disruptive_steps:
             return
-        # Without quorum, the data has not changed. A copy of it is repeated anyway, because it must be on this machine.
-        self._repeat_preparation(PlanStep if self._current.has_quorum else CopyDataStep, "the recovery was interrupted")
+        # Without quorum the data has not changed, and after a stop every step extends the outage. In both cases, only
+        # the copies of the old data are renewed. They must be complete, and on this machine.
+        repeats_all = self._current.has_quorum and position.disruption < Disruption.STOP
+        self._repeat_preparation(
+            PlanStep if repeats_all else CopyDataStep | TakeSnapshot, "the recovery was interrupted"
+        )
         self._raise_bump(self._current, margin=_REVISION_MARGIN)
         if position.disruption is Disruption.NONE and position.done:
             require_disk_space(self._execution)
@@ -147,7 +152,11 @@ class Gate:
                 break
             if observations >= _MIN_OBSERVATIONS and clock.monotonic() - started_at >= _GRACE_SECONDS:
                 has_started = self._execution.recorder.progress.started_at is not None
-                raise _unknown_state_error(unknowns) if unknowns and has_started else _stale_error(changes + unknowns)
+                advice = problem_advice(self._current.access_problems.get("", "")) if unknowns else ""
+                if unknowns and has_started:
+                    next_step = advice or hint("Check the nodes:", ShellCommand("etcd-dr doctor"))
+                    raise NodeUnreachable("; ".join(unknowns), next_step=next_step)
+                raise _stale_error(changes + unknowns, advice=advice)
             self._execution.ports.pause(_POLL_INTERVAL_SECONDS)
         self._is_observation_current = True
         if self._first_revision is None:
@@ -172,7 +181,7 @@ class Gate:
         self._is_observation_current = False
         return is_protection_stale(step, execution)
 
-    def _repeat_preparation(self, step_type: type[PlanStep], reason: str) -> None:
+    def _repeat_preparation(self, step_type: type[PlanStep] | UnionType, reason: str) -> None:
         started = self._execution.position.started
         emptied_nodes = {step.node for step in started if step.removes_data}
 
@@ -229,9 +238,5 @@ def mark_stale(
     execution.shared_restore.reset()
 
 
-def _stale_error(changes: Sequence[str]) -> PlanStale:
-    return PlanStale(f"the plan is out of date: {'; '.join(changes)}")
-
-
-def _unknown_state_error(unknowns: Sequence[str]) -> NodeUnreachable:
-    return NodeUnreachable("; ".join(unknowns), next_step=hint("Check the nodes:", ShellCommand("etcd-dr doctor")))
+def _stale_error(changes: Sequence[str], *, advice: str = "") -> PlanStale:
+    return PlanStale(f"the plan is out of date: {'; '.join(changes)}", next_step=advice)

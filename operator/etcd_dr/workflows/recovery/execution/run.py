@@ -55,6 +55,11 @@ from etcd_dr.workflows.journal.lock import (
     release_all_locks,
 )
 from etcd_dr.workflows.journal.store import JournalRecorder, OnEntry, require_plan
+from etcd_dr.workflows.recovery.execution.foreign_data import (
+    describe_foreign_data,
+    find_nodes_with_foreign_data,
+    is_safe_to_undo,
+)
 from etcd_dr.workflows.recovery.execution.foreign_stores import mark_foreign_copies
 from etcd_dr.workflows.recovery.execution.gate import Gate, ReadPlanFacts
 from etcd_dr.workflows.recovery.execution.run_steps import execute_steps, find_steps_to_undo, undo_steps
@@ -64,6 +69,7 @@ from etcd_dr.workflows.recovery.steps.handlers import check_platform_supports, d
 from etcd_dr.workflows.store_writes import STORE_FAILURES
 
 _UNBLOCK_TIMEOUT_SECONDS = 60.0
+_FOREIGN_NODES_FACT = "foreign_nodes"
 _NEW_PLAN_HINT = hint("Nothing was changed. To create a new plan, run:", ShellCommand("etcd-dr restore"))
 
 
@@ -242,7 +248,7 @@ def _already_started_error(recovery_id: str, state: RecoveryState) -> UsageError
     )
     explanations = {
         RecoveryState.FINISHED: ("the recovery has already finished", hint("View the report:", status, new_plan)),
-        RecoveryState.ABORTED: ("the recovery was aborted and its changes were reverted", new_plan),
+        RecoveryState.ABORTED: ("the recovery was aborted", new_plan),
         RecoveryState.ABORTING: (
             "the recovery is being aborted",
             hint("Complete the abort:", ShellCommand(f"etcd-dr recover abort {recovery_id}")),
@@ -402,10 +408,19 @@ class _RecoveryRun:
 
     def undo(self, *, reason: str = "") -> None:
         recorder = self.execution.recorder
+        foreign_nodes = find_nodes_with_foreign_data(self.execution.position, self.execution.ports)
         if recorder.progress.state is not RecoveryState.ABORTING:
             recorder.write(EntryKind.ABORTING, detail=reason, facts=self.origin_facts())
-        undo_steps(self.execution)
-        recorder.write(EntryKind.ABORTED, detail=reason)
+        safe_steps = [step for step in find_steps_to_undo(self.execution) if is_safe_to_undo(step, foreign_nodes)]
+        undo_steps(safe_steps, self.execution)
+        facts: StepFacts = {_FOREIGN_NODES_FACT: ", ".join(foreign_nodes)} if foreign_nodes else {}
+        recorder.write(EntryKind.ABORTED, detail=reason, facts=facts)
+
+    @property
+    def _foreign_nodes(self) -> list[str]:
+        """The nodes whose data a finished abort has left in place."""
+        names = self.execution.recorder.entries[-1].facts.get(_FOREIGN_NODES_FACT)
+        return str(names).split(", ") if names else []
 
     def _end_stale_run(self, error: PlanStale) -> PlanStale:
         """Abort the recovery if that only starts what it has stopped. Otherwise, the user decides."""
@@ -413,11 +428,12 @@ class _RecoveryRun:
         if _can_abort_without_consent(execution):
             has_stopped = execution.position.disruption is Disruption.STOP
             self.undo(reason=error.message)
+            has_restarted = has_stopped and not self._foreign_nodes
             for warning in self.finalize().warnings:
                 execution.ports.warn(warning)
             next_step = hint(
                 "The recovery was aborted, and has not replaced any data.",
-                "The services that it had stopped were started again." if has_stopped else "",
+                "The services that it had stopped were started again." if has_restarted else "",
                 error.next_step,
                 "If the cluster still needs a recovery, create a new plan:",
                 ShellCommand("etcd-dr restore"),
@@ -557,6 +573,11 @@ class _RecoveryRun:
                     "state of the cluster:",
                     ShellCommand("etcd-dr doctor"),
                 )
+        if self._foreign_nodes:
+            yield hint(
+                f"{describe_foreign_data(self._foreign_nodes)}. Check the members:",
+                ShellCommand("etcd-dr recover assess"),
+            )
         if self._must_keep_source():
             yield f"The copy of the surviving member's database is kept at {source_data.source_file(self.execution)}"
         yield from describe_lasting_changes(self.execution)

@@ -25,7 +25,6 @@ from etcd_dr.domain.recovery.steps import (
     AwaitMembersStep,
     BuildData,
     Disruption,
-    FenceWriters,
     FetchSnapshot,
     FetchSurvivor,
     ManualStep,
@@ -33,7 +32,6 @@ from etcd_dr.domain.recovery.steps import (
     ProtectWorkloads,
     StageData,
     StartEtcd,
-    StopEtcd,
     TakeSnapshot,
     UploadSource,
 )
@@ -46,6 +44,7 @@ from etcd_dr.workflows.recovery.steps.disk_budget import is_out_of_space, releas
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.steps.handlers import step_handlers
 from etcd_dr.workflows.recovery.steps.platform import PlatformSteps
+from etcd_dr.workflows.recovery.steps.promises import check_no_second_cluster
 
 
 def execute_steps(execution: RecoveryExecution, gate: Gate, *, is_resumed: bool) -> None:
@@ -56,6 +55,8 @@ def execute_steps(execution: RecoveryExecution, gate: Gate, *, is_resumed: bool)
         with scope.enter() if is_enclosed else nullcontext():
             for phase in group:
                 _run_phase(phase, execution)
+    with _reporting_gate_errors(execution):  # Lost machines can also return during the steps after the verification.
+        check_no_second_cluster(execution)
 
 
 def _admitted_phases(execution: RecoveryExecution, gate: Gate, *, is_resumed: bool) -> Iterator[list[PlanStep]]:
@@ -79,27 +80,28 @@ def _admitted_phases(execution: RecoveryExecution, gate: Gate, *, is_resumed: bo
 def _reporting_gate_errors(execution: RecoveryExecution) -> Iterator[None]:
     """Record why the gate could not observe the cluster, and raise an error from which the recovery can be resumed."""
     try:
-        execution.context.raise_if_cancelled()
+        if execution.position.pending:
+            execution.context.raise_if_cancelled()
         yield
     except (PlanStale, Busy):
         raise
     except Cancelled as error:
         raise _record_interruption(execution, undo=False) from error
     except EtcdDrError as error:
-        message = f"the check before the next step failed: {error}"
+        pending = execution.position.pending
+        message = f"the check {'before the next' if pending else 'after the last'} step failed: {error}"
         execution.recorder.write(EntryKind.STOPPED, detail=message)
-        next_step = execution.position.pending[0]
         raise StepFailed(
             message,
             subject=f"recovery {execution.recovery_id}",
             next_step=hint(error.next_step, _resume_or_abort_hint(execution, undo=False)),
-            context=_failure_context(next_step, error, execution),
+            context=_failure_context(pending[0] if pending else execution.plan.steps[-1], error, execution),
         ) from error
 
 
-def undo_steps(execution: RecoveryExecution) -> None:
-    """Undo every started step, in reverse phase order. Raises StepFailed, Cancelled or Busy."""
-    for phase in reversed(_group_by_phase(find_steps_to_undo(execution))):
+def undo_steps(steps: Sequence[PlanStep], execution: RecoveryExecution) -> None:
+    """Undo the steps in reverse phase order. Raises StepFailed, Cancelled or Busy."""
+    for phase in reversed(_group_by_phase(steps)):
         _run_phase(phase, execution, undo=True)
 
 
@@ -122,7 +124,7 @@ def _revoked_step_ids(execution: RecoveryExecution) -> set[str]:
     """Return the IDs of the finished steps whose effect on a service may have ended during an interruption."""
     position = execution.position
     if position.plan.expected is not None and position.will_remove_data:
-        return {step.id for step in position.done if isinstance(step, FenceWriters | StopEtcd)}
+        return {step.id for step in position.stops_to_repeat}
     if any(isinstance(step, AwaitMembersStep) for step in position.pending):
         started = [step for step in position.done if isinstance(step, StartEtcd)]
         return {step.id for step in started if node_steps.inspect_if_exited(step.node, execution) is not None}

@@ -154,4 +154,6 @@ def current_plan_facts(plan: Plan, result: AssessmentResult) -> PlanFacts:
             for member in assessment.members
         )
         assessment = replace(assessment, members=tuple(members))
-    return extract_plan_facts(assessment, snapshot_id=snapshot_id)
+    problems = {m.node: m.node_state.failure.message for m in assessment.members if m.node_state.failure is not None}
+    facts = extract_plan_facts(assessment, snapshot_id=snapshot_id)
+    return facts.model_copy(update={"access_problems": problems | {"": assessment.access_problem}})

@@ -200,7 +200,7 @@ def verify_cluster(step: _VerifyStep, execution: RecoveryExecution) -> StepFacts
     If a leader election interrupts a check, that check is retried.
     """
     membership = await_agreement(step, execution, open_member=open_etcd_member)
-    check_no_second_cluster(step.contact_points, execution)
+    check_no_second_cluster(execution)
     member_ids = execution.retry(partial(_identify_distinct_members, step.contact_points, execution))
     return membership | compare_live(step, execution, member_ids)
 

@@ -301,12 +301,13 @@ def _describe_balance(budget: DiskBudget) -> str:
 def _shortage_hint(budget: DiskBudget) -> str:
     usage = budget.peak_usage
     shares = ", ".join(f"{user.description} ({format_size(size_bytes)})" for user, size_bytes in usage.items())
+    margin = f", and a margin ({format_size(budget.margin_bytes)})" if budget.margin_bytes else ""
     areas = {user.location.area for user in usage}
     action = "Free disk space on this machine."
     if budget.includes(Area.NODE):
         action = "Free disk space on the file system that contains the data directory. Do not delete etcd's files."
     return hint(
-        f"At its peak, the recovery uses this file system for {shares}, and a margin ({format_size(MARGIN_BYTES)}).",
+        f"At its peak, the recovery uses this file system for {shares}{margin}.",
         f"It has already written {format_size(budget.held_bytes)} of this data." if budget.held_bytes else "",
         action,
         *(remedy for area, remedy in _REMEDIES.items() if area in areas),

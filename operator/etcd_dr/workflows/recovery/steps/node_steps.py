@@ -78,22 +78,28 @@ def stop_etcd(step: steps.StopEtcd, execution: RecoveryExecution) -> StepFacts:
 
 
 def undo_stop_etcd(step: steps.StopEtcd, execution: RecoveryExecution) -> StepFacts:
-    """Restore etcd's original launch settings, and start etcd if it was running before the recovery or the abort."""
-    was_running = revert_launch_settings(step.node, execution)
-    return {"started": was_running and start_etcd_as_before(step.node, execution)}
+    return {"started": prepare_start_as_before(step.node, execution) and start_etcd_as_before(step.node, execution)}
 
 
-def revert_launch_settings(name: str, execution: RecoveryExecution) -> bool:
-    """Stop etcd and restore its launch settings. Return whether etcd should run after an abort.
+def prepare_start_as_before(name: str, execution: RecoveryExecution) -> bool:
+    """Restore etcd's launch settings during an abort, and return whether etcd should run.
 
-    That is the case if it ran before the recovery, or if someone has started it since the recovery stopped it.
+    It should run if it ran before the recovery, or if someone has started it since. In the second case it may be
+    serving requests, so it is stopped only if the recovery has changed its settings.
     """
+    is_running = execution.node(name).is_etcd_running(deadline=execution.limits.node_deadline)
+    if is_running and not any(step.changes_settings and step.node == name for step in execution.started_steps()):
+        return True
+    return _revert_launch_settings(name, execution) or is_running
+
+
+def _revert_launch_settings(name: str, execution: RecoveryExecution) -> bool:
+    """Stop etcd and restore its launch settings. Return whether etcd ran before the recovery."""
     node = execution.node(name)
     deadline = execution.limits.node_deadline
-    is_running = node.is_etcd_running(deadline=deadline)
     was_running = node.stop_etcd(recovery_id=execution.recovery_id, deadline=deadline)
     node.restore_launch_settings(recovery_id=execution.recovery_id, deadline=deadline)
-    return was_running or is_running
+    return was_running
 
 
 def start_etcd_as_before(name: str, execution: RecoveryExecution, *, tolerated_reasons: Sequence[str] = ()) -> bool:
@@ -171,7 +177,7 @@ def start_etcd(step: steps.StartEtcd, execution: RecoveryExecution) -> StepFacts
 
 
 def undo_start_etcd(step: steps.StartEtcd, execution: RecoveryExecution) -> StepFacts:
-    revert_launch_settings(step.node, execution)
+    _revert_launch_settings(step.node, execution)
     return {}
 
 

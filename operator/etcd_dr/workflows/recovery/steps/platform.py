@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Callable, Collection, Mapping
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
+from itertools import compress
 from types import UnionType
 from typing import Any, ClassVar, TypeVar
 
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import parse_etcd_id
 from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.execution.journal import StepFacts
+from etcd_dr.errors import EtcdError
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 
+OLD_MEMBER_TIMEOUT_SECONDS = 2.0
 STALE_CLIENTS_WARNING = (
     "Clients that read the recovered data can miss changes until they restart. Restart the kubelet on "
     "each worker node, then kube-proxy, CoreDNS, the network plugin, and your controllers and operators."
@@ -77,6 +81,19 @@ class PlatformSteps(PlatformInterface):
         """Return the ID that the members must report, or None if it is unknown."""
         plan = execution.plan
         return parse_etcd_id(plan.expected.cluster_id if plan.expected is not None else plan.facts.cluster_id)
+
+    def find_old_cluster(self, execution: RecoveryExecution, new_members: Collection[str]) -> list[str]:
+        """Return the contact points, other than `new_members`, at which another cluster has a leader."""
+        cluster_id = self.cluster_id(execution)
+
+        def is_serving(endpoint: str) -> bool:
+            with suppress(EtcdError), execution.member(endpoint) as member:
+                status = member.status(deadline=OLD_MEMBER_TIMEOUT_SECONDS)
+                return bool(status.leader_id) and status.cluster_id != cluster_id
+            return False
+
+        endpoints = [endpoint for endpoint in execution.ports.connector.endpoints if endpoint not in new_members]
+        return list(compress(endpoints, run_all(is_serving, endpoints)))
 
 
 def target_cluster_id(execution: RecoveryExecution) -> int | None:

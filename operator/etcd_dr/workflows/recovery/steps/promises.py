@@ -7,21 +7,18 @@ If the data of an existing member is at fault, the error names the member, so th
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 
-from etcd_dr.concurrency import run_all
-from etcd_dr.domain.cluster import MemberStatus, format_etcd_id
+from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.past_failures import DataFault
-from etcd_dr.errors import EtcdError, VerificationFailed
+from etcd_dr.errors import VerificationFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.steps.platform import target_cluster_id
-
-OLD_MEMBER_TIMEOUT_SECONDS = 2.0
+from etcd_dr.workflows.recovery.steps.platform import PlatformSteps
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,32 +100,17 @@ def check_revision(revision: int, step: steps.VerifyClusterStep | steps.VerifyJo
     )
 
 
-def check_no_second_cluster(verified_endpoints: Collection[str], execution: RecoveryExecution) -> None:
+def check_no_second_cluster(execution: RecoveryExecution) -> None:
     """Check that the old cluster does not serve next to a new cluster.
 
     The plan rules this out, but a machine that was declared lost can come back while the recovery runs.
     """
-    cluster_id = target_cluster_id(execution)
-    if execution.plan.expected is None or cluster_id is None:
+    plan = execution.plan
+    if plan.expected is None:
         return
-
-    def read_status(endpoint: str) -> MemberStatus | None:
-        try:
-            with execution.member(endpoint) as member:
-                return member.status(deadline=OLD_MEMBER_TIMEOUT_SECONDS)
-        except EtcdError:
-            return None
-
-    endpoints = [endpoint for endpoint in execution.ports.connector.endpoints if endpoint not in verified_endpoints]
-    statuses = dict(zip(endpoints, run_all(read_status, endpoints), strict=True))
-    serving = [
-        url for url, status in statuses.items() if status and status.leader_id and status.cluster_id != cluster_id
-    ]
-    raise_if_old_members_serve(serving, execution)
-
-
-def raise_if_old_members_serve(serving: Sequence[str], execution: RecoveryExecution) -> None:
-    if serving:
+    verifications = (step for step in plan.steps if isinstance(step, steps.VerifyClusterStep))
+    new_members = {point for step in verifications for point in step.contact_points}
+    if serving := PlatformSteps.for_platform(plan.platform).find_old_cluster(execution, new_members):
         raise VerificationFailed(
             f"another etcd cluster is accepting writes at {', '.join(serving)}",
             subject=execution.plan.cluster,

@@ -1,0 +1,84 @@
+"""Finds data that someone else has installed during an unfinished recovery, so that an abort does not replace it.
+
+A manual restore and a second recovery both leave such data. Its cluster is usually the one that is serving requests.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from etcd_dr.concurrency import run_all
+from etcd_dr.domain.cluster import format_etcd_id, quorum_size
+from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.recovery.execution.journal import RecoveryState
+from etcd_dr.domain.recovery.execution.position import RecoveryPosition
+from etcd_dr.domain.recovery.plan import ExpectedCluster, aside_suffix
+from etcd_dr.domain.recovery.steps import FenceWriters, PlaceData, PlanStep, SetDataAside, StartEtcd, StopEtcd
+from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
+from etcd_dr.errors import NodeError
+from etcd_dr.ports.control_plane import Node
+from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
+
+
+def find_nodes_with_foreign_data(position: RecoveryPosition, ports: RecoveryPorts) -> list[str]:
+    """Inspect the nodes on which an abort would stop or start etcd. The abort reports an unreachable node."""
+    if ports.control_plane is None:
+        return []
+    names = {
+        step.node for step in position.started if isinstance(step, StopEtcd | StartEtcd | SetDataAside | PlaceData)
+    }
+    nodes = [node for node in ports.control_plane.nodes if node.name in names]
+
+    def has_foreign_data(node: Node) -> bool:
+        try:
+            data = node.inspect(deadline=ports.limits.node_deadline).data
+        except NodeError:
+            return False
+        return data is not None and _is_foreign(data, node.name, position)
+
+    results = run_all(has_foreign_data, nodes, limit=ports.limits.parallel_steps)
+    return [node.name for node, is_foreign in zip(nodes, results, strict=True) if is_foreign]
+
+
+def is_safe_to_undo(step: PlanStep, foreign_nodes: Sequence[str]) -> bool:
+    """Return whether undoing the step leaves the other cluster intact, and starts no second cluster next to it."""
+    if not foreign_nodes or step.can_become_stale or isinstance(step, FenceWriters):
+        return True
+    return isinstance(step, StopEtcd) and step.node in foreign_nodes
+
+
+def describe_foreign_data(foreign_nodes: Sequence[str]) -> str:
+    return (
+        f"The data on {', '.join(foreign_nodes)} was changed outside this recovery, for example by a manual "
+        "restore. The abort leaves all data directories where they are, and starts etcd on no other node"
+    )
+
+
+def _is_foreign(data: DataState, node: str, position: RecoveryPosition) -> bool:
+    plan = position.plan
+    # A database that is being written may be unreadable, so an unknown revision counts as data.
+    is_new = data.peek is not None and data.peek.revision <= INITIAL_REVISION
+    if data.cluster_id is None or not data.database_bytes or is_new:
+        return False
+    cluster_id = format_etcd_id(data.cluster_id)
+    if plan.expected is not None and cluster_id == plan.expected.cluster_id:
+        return _has_quorum_elsewhere(data, plan.expected)
+    planned = next((member.data for member in plan.facts.members if member.node == node), "empty")
+    if cluster_id not in (planned, plan.facts.cluster_id):
+        return plan.facts.cluster_id is not None or planned not in ("unknown", "unseen")
+    # A manual restore can produce the old cluster ID. The real old data is then still where the recovery has put it.
+    is_old_data_aside = any(path.endswith(aside_suffix(plan.recovery_id)) for path in data.set_aside)
+    return is_old_data_aside and not _may_have_rejoined(node, position)
+
+
+def _has_quorum_elsewhere(data: DataState, expected: ExpectedCluster) -> bool:
+    """Return whether so many members were added to the new cluster that it would outlive an abort."""
+    planned_urls = {url for member in expected.members for url in member.peer_urls}
+    members = list(data.peek.peer_urls.values()) if data.peek is not None else []
+    return sum(planned_urls.isdisjoint(urls) for urls in members) >= quorum_size(len(members))
+
+
+def _may_have_rejoined(node: str, position: RecoveryPosition) -> bool:
+    """Return whether the recovery has started a new member of the old cluster. An abort may have undone that step."""
+    has_started = any(isinstance(step, StartEtcd) and step.node == node for step in position.started)
+    return position.plan.expected is None and (has_started or position.progress.state is RecoveryState.ABORTING)
