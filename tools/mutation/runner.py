@@ -101,7 +101,8 @@ class MutantRunner:
         if function is None:
             return Outcome.SURVIVED, ""
         original_code = function.__code__
-        mutated_code = mutant.compile()
+        # Removing a method's only super() call also removes `__class__`, but the code must match the function's closure.
+        mutated_code = mutant.compile().replace(co_freevars=original_code.co_freevars)
         for test in self._select_tests(mutant):
             if time.process_time() > self._budget_seconds:
                 return Outcome.UNDECIDED, ""
