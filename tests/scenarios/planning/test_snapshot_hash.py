@@ -83,3 +83,14 @@ def test_a_later_snapshot_of_a_lagging_member_does_not_hide_it(planning: Plannin
     catalog = catalog_of(first, with_manifest(later, may_lag=True))
 
     assert plan_method(replace(situation, catalog=ProbeResult(catalog)), RecoveryMethod.START).snapshot_hash == HASH
+
+
+def test_is_not_used_if_the_members_have_conflicting_data(planning: PlanningHarness) -> None:
+    planning.save_snapshot(state="consistent")
+    planning.stop(*ALL_MEMBERS)
+    situation = observe_with_hash(planning)
+    start = best_candidate(situation, RecoveryMethod.START)
+
+    plan = build_plan(with_assessment(situation, data_conflict="the hashes differ"), start, origin=ORIGIN)
+
+    assert plan.snapshot_hash is None

@@ -9,9 +9,12 @@ import pytest
 from builders.planning import ALL_MEMBERS, CLUSTER_ID, PlanningHarness
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
 from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.assessment import StoreOwnership
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
+from etcd_dr.domain.recovery.planning.planner import propose_candidates
 from etcd_dr.hints import hint_commands
 from etcd_dr.workflows.archive import Archive
+from scenarios.planning.situations import observe_situation, plan_method, with_assessment
 
 
 class TwoStores(PlanningHarness):
@@ -107,3 +110,30 @@ def test_a_restore_from_a_store_that_matches_no_node_does_not_write_to_it(
     assert result.plan.is_store_foreign
     assert result.steps(steps.TakeSnapshot) == []
     assert any("may belong to another cluster" in warning for warning in result.plan.chosen.warnings)
+
+
+@pytest.mark.parametrize(
+    ("is_main_store_wrong", "blocked"),
+    [(False, {RecoveryMethod.RESTORE}), (True, set(RecoveryMethod) - {RecoveryMethod.RESERVE})],
+)
+def test_doubt_about_the_store_blocks_only_a_restore_unless_the_main_store_is_wrong(
+    planning: PlanningHarness, is_main_store_wrong: bool, blocked: set[RecoveryMethod]
+) -> None:
+    ownership = StoreOwnership(problem="wrong store", is_main_store_wrong=is_main_store_wrong)
+
+    candidates = propose_candidates(with_assessment(observe_situation(planning), store_ownership=ownership))
+
+    assert {candidate.method for candidate in candidates if candidate.obstacle == "wrong store"} == blocked
+
+
+@pytest.mark.parametrize("is_foreign", [True, False])
+def test_plan_with_a_foreign_store_warns_and_asks_for_a_separate_store(
+    planning: PlanningHarness, is_foreign: bool
+) -> None:
+    planning.stop("cp3")
+    situation = with_assessment(observe_situation(planning), store_ownership=StoreOwnership(is_foreign=is_foreign))
+
+    plan = plan_method(situation, RecoveryMethod.START)
+
+    assert bool(plan.chosen.warnings) is is_foreign
+    assert ("configure a separate store" in " ".join(plan.afterwards)) is is_foreign

@@ -49,3 +49,10 @@ def test_method_that_does_not_touch_the_node_remains_available(planning: Plannin
     planning.wipe("cp2")
 
     assert planning.assess().recommended.method is RecoveryMethod.REPLACE
+
+
+def test_member_that_is_declared_lost_is_not_replaced_on_the_uncertain_node(planning: PlanningHarness) -> None:
+    planning.wipe("cp3")
+    planning.declare_lost("cp3")
+
+    assert ADVICE in planning.assess().candidate(RecoveryMethod.REPLACE).obstacle

@@ -15,16 +15,27 @@ from builders.planning_result import assert_consecutive_phases, assert_contains_
 from etcd_dr.adapters.journal import DirectoryJournal, LocalWorkDirectories
 from etcd_dr.adapters.pods.statefulset import StatefulSetApi
 from etcd_dr.adapters.pods.volumes import StatefulSetVolumes
+from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.pods.statefulset import ABANDONED_ANNOTATION
 from etcd_dr.domain.pods.steps import AbandonVolumes, BindVolume, CheckVolumes, ReserveVolume
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.steps import AwaitCluster, Preflight, SetDataAside, StartEtcd, StopEtcd, VerifyCluster
+from etcd_dr.domain.recovery.steps import (
+    AddLearner,
+    AwaitCluster,
+    Preflight,
+    SetDataAside,
+    StageData,
+    StartEtcd,
+    StopEtcd,
+    VerifyCluster,
+)
 from etcd_dr.errors import StepFailed
 from etcd_dr.workflows.pods.volume_steps import VolumeAccess
 from etcd_dr.workflows.recovery.execution.run import abort_recovery, resume_recovery, run_plan
 from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
+from scenarios.planning.situations import observe_situation, plan_method, with_member
 from scenarios.planning.volume_api import ALL_PODS, FakeVolumeApi
 
 
@@ -480,3 +491,32 @@ def test_abort_reverts_the_binding_after_an_api_failure(
     assert not result.other_problems
     assert result.recommended.method is RecoveryMethod.RESERVE
     assert result.recommended.target == "etcd-1"
+
+
+@pytest.mark.parametrize(
+    ("method", "step_type"), [(RecoveryMethod.REPLACE, AddLearner), (RecoveryMethod.REBUILD, StageData)]
+)
+def test_other_methods_abandon_the_released_volumes(
+    planning: PlanningHarness, volumes: FakeVolumeApi, method: RecoveryMethod, step_type: type
+) -> None:
+    volumes.recreate_pvcs(*(["etcd-1"] if method is RecoveryMethod.REPLACE else ["etcd-0", "etcd-1"]))
+    result = planning.assess()
+
+    plan = result.plan_for(result.candidate(method))
+
+    assert {step_type, AbandonVolumes} <= {type(step) for step in plan.steps}
+
+
+def test_only_a_pod_without_a_volume_receives_its_data_after_the_stop(
+    planning: PlanningHarness, volumes: FakeVolumeApi
+) -> None:
+    planning.save_snapshot()
+    planning.wipe(*ALL_PODS)
+    situation = observe_situation(planning)
+    report = situation.assessment.member("etcd-1").report
+    situation = with_member(situation, "etcd-1", node_state=ProbeResult(replace(report, disk=None)))
+
+    plan = plan_method(situation, RecoveryMethod.RESTORE)
+
+    stopped_in = max(step.phase for step in plan.steps if isinstance(step, StopEtcd))
+    assert [step.node for step in plan.steps if isinstance(step, StageData) and step.phase > stopped_in] == ["etcd-1"]

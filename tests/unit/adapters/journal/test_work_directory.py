@@ -95,3 +95,18 @@ def test_reports_a_state_directory_that_is_a_file(directories: LocalWorkDirector
         pass
 
     assert str(tmp_path / "recoveries") in raised.value.subject
+
+
+@pytest.mark.parametrize(("has_journal", "remaining"), [(False, []), (True, [RECOVERY_ID, "journal.jsonl"])])
+def test_discarding_a_work_directory_keeps_only_the_journal(
+    directories: LocalWorkDirectories, tmp_path: Path, has_journal: bool, remaining: list[str]
+) -> None:
+    with directories.acquire(RECOVERY_ID) as workspace:
+        workspace.path("db").write_bytes(b"x")
+    if has_journal:
+        (workspace.directory.parent / "journal.jsonl").touch()
+
+    directories.discard(RECOVERY_ID)
+    directories.discard(RECOVERY_ID)
+
+    assert [path.name for path in sorted((tmp_path / "recoveries").rglob("*"))] == remaining

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 import pytest
 
 from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.members.observation import NOT_PROBED, ClockReading, ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
@@ -28,6 +29,7 @@ from etcd_dr.domain.recovery.data_loss.later_writes import (
 from etcd_dr.domain.recovery.data_loss.losses import (
     NO_LOSS,
     Loss,
+    describe_loss,
     end_of_log_loss,
     last_possible_write_time,
     point_in_time_loss,
@@ -38,6 +40,7 @@ from etcd_dr.domain.recovery.data_loss.losses import (
 )
 from etcd_dr.domain.snapshots.revision_bump import WrittenRevisions
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.text import format_duration
 from fakes.catalog import snapshot, utc_time, with_manifest
 
 CLUSTER_ID = 0xCDF818194E3A8C32
@@ -492,3 +495,65 @@ def test_rebuild_may_lose_writes_that_another_voter_acknowledged() -> None:
 
     assert loss.revisions is None
     assert "cp1 had not yet applied" in loss.text
+
+
+# Evidence that the restore point and the members have different histories
+
+
+def test_count_is_unknown_for_a_snapshot_of_other_machines() -> None:
+    later = writes_after_restore_point(running_cluster(), [], snapshot_at("11:00"), revision=900)
+
+    assert "from other machines" in later.unknown_reason
+
+
+def test_count_is_unknown_if_one_member_has_different_content() -> None:
+    different = replace(member("cp2"), snapshot_match=ClusterMatch.DIFFERENT)
+
+    assert "diverged" in writes_after_900(failed_cluster(member("cp1"), different)).unknown_reason
+
+
+def test_member_on_an_uninspected_node_is_no_evidence_of_a_new_bootstrap() -> None:
+    lagging = replace(member("cp1", MemberVerdict.ANSWERS, revision=800), node_state=NOT_PROBED)
+
+    assert shares_history(failed_cluster(lagging), lagging, snapshot_at("11:00"))
+
+
+@pytest.mark.parametrize(
+    ("revisions", "regression", "is_known"),
+    [
+        pytest.param((1000, 900), None, True, id="one member has the highest revision"),
+        pytest.param((999, 900), None, False, id="all members lack writes"),
+        pytest.param((1000, 1000), REGRESSION, False, id="the revision decreased"),
+    ],
+)
+def test_file_times_are_ignored_if_the_members_have_lost_writes(
+    revisions: tuple[int, int], regression: RevisionRegression | None, is_known: bool
+) -> None:
+    members = (member(f"cp{n}", revision=revision, written_at=at("11:30")) for n, revision in enumerate(revisions))
+    cluster = replace(failed_cluster(*members), highest_observed_revision=1000, regression=regression)
+
+    assert (last_possible_write_time(cluster) is not None) is is_known
+
+
+# The statement of a loss
+
+
+def test_snapshot_that_was_taken_after_the_last_write_loses_nothing() -> None:
+    cluster = failed_cluster(member(written_at=at("10:30")))
+
+    assert restore_loss(cluster, snapshot_at("11:00"), LaterWrites(), write_rate=None) == NO_LOSS
+
+
+def test_restore_loss_states_the_times_of_the_snapshot_and_the_last_write() -> None:
+    cluster = failed_cluster(member(written_at=at("11:30")))
+
+    loss = restore_loss(cluster, snapshot_at("11:00"), LaterWrites(), write_rate=None)
+
+    assert "11:00:00" in loss.text
+    assert "11:30:01" in loss.text
+
+
+def test_description_adds_the_numbers_that_the_text_omits() -> None:
+    loss = Loss(seconds=30, revisions=5, keys=2, text="recent writes")
+
+    assert describe_loss(loss) == f"recent writes (total: {format_duration(30)}, 5 revisions, 2 keys)"

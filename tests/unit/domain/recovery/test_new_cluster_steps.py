@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from itertools import groupby
 from typing import Any
 
 import pytest
@@ -13,8 +15,11 @@ from builders.planner_input import (
     member,
     steps_of,
     with_launch,
+    with_node,
 )
 from builders.planning import PlanningHarness
+from etcd_dr.domain.kubeadm import steps as kubeadm_steps
+from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
 from etcd_dr.domain.kubeadm.new_cluster import plan_new_cluster
 from etcd_dr.domain.kubeadm.steps import AwaitApiServer, AwaitNodes, RestartKubelet, VerifyKubernetes
 from etcd_dr.domain.members.observation import NOT_PROBED
@@ -26,8 +31,10 @@ from etcd_dr.domain.recovery.candidate import (
     MissingControlPlaneFiles,
 )
 from etcd_dr.domain.recovery.plan import SourceChoice
+from etcd_dr.domain.recovery.planning import new_cluster
 from etcd_dr.domain.recovery.planning.new_cluster import (
     NewClusterSpec,
+    NewMembers,
     QuotaUsage,
     choose_new_members,
     expected_cluster,
@@ -45,14 +52,17 @@ WIPED_MEMBERS = [member(name, MemberVerdict.WIPED) for name in ("cp1", "cp2", "c
 WIPED_CLUSTER = cluster(*WIPED_MEMBERS)
 
 
-def new_cluster_plan(assessment: Assessment, source: SourceChoice = SNAPSHOT, **spec_fields: Any) -> StepList:
+def new_cluster_spec(assessment: Assessment, source: SourceChoice, **spec_fields: Any) -> NewClusterSpec:
     membership = choose_new_members(assessment)
     expected = expected_cluster(membership.members, "token")
-    spec = NewClusterSpec(
+    return NewClusterSpec(
         source, membership, expected, bump_revision=5000, lowest_revision=5900, etcdutl_minor="3.5", **spec_fields
     )
+
+
+def new_cluster_plan(assessment: Assessment, source: SourceChoice = SNAPSHOT, **spec_fields: Any) -> StepList:
     plan = StepList(assessment)
-    plan_new_cluster(plan, spec)
+    plan_new_cluster(plan, new_cluster_spec(assessment, source, **spec_fields))
     return plan
 
 
@@ -292,3 +302,192 @@ def test_a_new_quota_needs_a_reload_only_with_systemd(platform: str, needs_reloa
     [instruction] = quota_increase_steps(cluster(source, platform=platform), source, ["node1"], usage)
 
     assert ("reload" in instruction) is needs_reload
+
+
+# Blank machines and excluded members
+
+
+def blank_machine(name: str) -> MemberAssessment:
+    return with_node(member(name, MemberVerdict.WIPED, id=None, is_new_machine=True), is_blank=True)
+
+
+def test_blank_machine_joins_later_if_another_node_has_survived() -> None:
+    blank = blank_machine("cp1")
+
+    membership = choose_new_members(cluster(blank, member("cp2", MemberVerdict.WIPED)))
+
+    assert (membership.nodes, membership.founder, membership.joiners) == (("node2",), None, (blank,))
+
+
+def test_first_blank_machine_is_the_only_member_if_no_node_has_survived() -> None:
+    first = blank_machine("cp1")
+    second = blank_machine("cp2")
+
+    membership = choose_new_members(cluster(first, second))
+
+    assert (membership.nodes, membership.founder, membership.joiners) == (("node1",), first, (second,))
+
+
+def test_notes_group_the_excluded_members_without_a_replacement_by_reason() -> None:
+    excluded = {"cp1": "lost", "cp2": "lost", "cp3": "unreachable", "cp4": "lost"}
+
+    assert NewMembers((), excluded, replaced=frozenset({"cp4"})).exclusion_notes == (
+        "cp1, cp2 are excluded from the new cluster: lost",
+        "cp3 is excluded from the new cluster: unreachable",
+    )
+
+
+# Platforms without additional steps
+
+
+def generic_plan(assessment: Assessment, source: SourceChoice = SNAPSHOT, **spec_fields: Any) -> StepList:
+    plan = StepList(assessment)
+    new_cluster.plan_new_cluster(plan, new_cluster_spec(assessment, source, **spec_fields))
+    return plan
+
+
+def phases_of(plan: StepList, *step_types: type[steps.PlanStep]) -> list[list[type[steps.PlanStep]]]:
+    """Return the step types in each phase that has a step of the given types."""
+    phases = sorted({step.phase for step in plan if isinstance(step, step_types)})
+    return [[type(step) for step in plan if step.phase == phase] for phase in phases]
+
+
+def test_restore_stages_the_data_before_it_stops_the_old_cluster() -> None:
+    expected = [
+        steps.Preflight,
+        steps.FetchSnapshot,
+        steps.UploadSource,
+        steps.BuildData,
+        steps.StageData,
+        steps.FenceWriters,
+        steps.StopEtcd,
+        steps.SetDataAside,
+        steps.PlaceData,
+        steps.StartEtcd,
+        steps.AwaitCluster,
+        steps.VerifyCluster,
+        steps.LiftFence,
+        steps.TakeSnapshot,
+    ]
+
+    plan = generic_plan(cluster(member("cp1", MemberVerdict.WIPED)))
+
+    assert [type(step) for step in plan if type(step) in expected] == expected
+    assert phases_of(plan, *expected[:-2]) == [[step_type] for step_type in expected[:-2]]
+
+
+def test_late_node_receives_its_data_after_etcd_has_stopped() -> None:
+    plan = generic_plan(cluster(*WIPED_MEMBERS[:2]), late_nodes=frozenset({"node2"}))
+
+    stopped_in = steps_of(plan, steps.StopEtcd)[-1].phase
+    late_steps = [step for step in plan if step.phase > stopped_in]
+    assert [(type(step), step.node) for step in late_steps[:2]] == [
+        (steps.UploadSource, "node2"),
+        (steps.StageData, "node2"),
+    ]
+
+
+def test_source_is_not_uploaded_to_local_members() -> None:
+    assert steps_of(generic_plan(replace(WIPED_CLUSTER, platform="local")), steps.UploadSource) == []
+
+
+def test_restore_of_a_serving_cluster_takes_a_safety_snapshot() -> None:
+    plan = generic_plan(cluster_with_quorum(), replaced_cluster_id="c1")
+
+    assert steps_of(plan, steps.TakeSnapshot)[0].cluster_id == "c1"
+
+
+def test_stopped_survivor_is_fetched_from_its_disk() -> None:
+    survivor = member("cp1", MemberVerdict.DOWN)
+
+    plan = generic_plan(cluster(survivor), SURVIVOR_DATA, survivor=survivor)
+
+    assert [step.endpoint for step in steps_of(plan, steps.FetchSurvivor)] == [""]
+
+
+# kubeadm
+
+ALL_BLANK = cluster(blank_machine("cp1"), blank_machine("cp2"), blank_machine("cp3"))
+ONE_BLANK = cluster(*WIPED_MEMBERS[:2], blank_machine("cp3"))
+
+
+def test_first_blank_machine_starts_etcd_before_kubernetes_and_the_other_machines() -> None:
+    expected = [
+        kubeadm_steps.CheckMachines,
+        steps.ProtectWorkloads,
+        kubeadm_steps.PrepareMachine,
+        steps.BuildData,
+        steps.UploadSource,
+        steps.StageData,
+        steps.PlaceData,
+        kubeadm_steps.StartKubelet,
+        steps.StartEtcd,
+        steps.AwaitCluster,
+        steps.VerifyCluster,
+        steps.AcceptClusterId,
+        kubeadm_steps.InitControlPlane,
+        kubeadm_steps.JoinControlPlane,
+        kubeadm_steps.JoinControlPlane,
+        steps.AwaitCluster,
+        steps.VerifyJoinedMembers,
+    ]
+
+    plan = new_cluster_plan(ALL_BLANK, reverts_workloads=True)
+
+    assert [type(step) for step in plan if type(step) in expected] == expected
+
+
+def test_blank_machines_join_in_one_phase_and_are_verified_with_the_first_member() -> None:
+    plan = new_cluster_plan(ALL_BLANK)
+
+    [verification] = steps_of(plan, steps.VerifyJoinedMembers)
+    assert verification.endpoints == ("https://cp1:2379", "https://cp2:2379", "https://cp3:2379")
+    assert len({step.phase for step in steps_of(plan, kubeadm_steps.JoinControlPlane)}) == 1
+
+
+@pytest.mark.parametrize(
+    ("assessment", "machines", "kept", "donor"),
+    [
+        pytest.param(ALL_BLANK, ["node1", "node2", "node3"], [], "", id="no node has survived"),
+        pytest.param(ONE_BLANK, ["node3"], ["cp1", "cp2"], "node1", id="two nodes have survived"),
+    ],
+)
+def test_checks_the_blank_machines_against_the_surviving_nodes(
+    assessment: Assessment, machines: list[str], kept: list[str], donor: str
+) -> None:
+    [check] = steps_of(new_cluster_plan(assessment), kubeadm_steps.CheckMachines)
+
+    assert [machine.node for machine in check.machines] == machines
+    assert [machine.name for machine in check.kept] == kept
+    assert check.donor == donor
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "expected"),
+    [
+        pytest.param("", kubeadm_steps.StartFirstApiServer, id="same endpoint"),
+        pytest.param("lb:6443", kubeadm_steps.UpdateEndpoint, id="new endpoint"),
+    ],
+)
+def test_kubelets_restart_before_etcd_and_after_the_api_is_ready(endpoint: str, expected: type[steps.PlanStep]) -> None:
+    relevant = RestartKubelet | steps.StartEtcd | kubeadm_steps.StartFirstApiServer | kubeadm_steps.UpdateEndpoint
+
+    plan = new_cluster_plan(ONE_BLANK, control_plane_endpoint=endpoint)
+
+    step_types = [step_type for step_type, _ in groupby(type(step) for step in plan if isinstance(step, relevant))]
+    assert step_types == [RestartKubelet, steps.StartEtcd, expected, RestartKubelet]
+
+
+def test_asks_to_renew_a_kubelet_certificate_that_comes_from_the_snapshot() -> None:
+    files = MissingControlPlaneFiles(snapshot_id="S", replaced={"node1": {KUBELET_KUBECONFIG: "sha256:0"}})
+
+    [step] = steps_of(new_cluster_plan(WIPED_CLUSTER, missing_files=files), steps.ManualStep)
+
+    assert (step.node, step.instruction) == ("node1", RENEW_KUBELET_HINT)
+
+
+def test_kubernetes_is_tested_while_the_machines_join() -> None:
+    plan = new_cluster_plan(ALL_BLANK)
+
+    [test] = steps_of(plan, VerifyKubernetes)
+    assert test.phase == steps_of(plan, steps.VerifyJoinedMembers)[0].phase

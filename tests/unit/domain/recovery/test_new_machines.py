@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from builders.planning import ALL_MEMBERS, PlanningHarness
-from etcd_dr.domain.kubeadm.steps import JoinControlPlane
+from etcd_dr.domain.kubeadm.planning import JOIN_EFFECT
+from etcd_dr.domain.kubeadm.steps import CheckMachines, JoinControlPlane
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
@@ -101,3 +102,41 @@ def test_the_endpoint_changes_only_with_blank_machines() -> None:
 
     with pytest.raises(UsageError, match="cannot change the endpoint"):
         harness.plan(PlanOptions(control_plane_endpoint="api:6443"))
+
+
+@pytest.mark.parametrize(("lost", "uses_snapshot"), [(ALL_MEMBERS, True), (("cp2", "cp3"), False)])
+def test_control_plane_files_come_from_a_snapshot_only_if_no_node_has_survived(
+    lost: tuple[str, ...], uses_snapshot: bool
+) -> None:
+    harness = replace_machines(*lost)
+    harness.wipe(*set(ALL_MEMBERS) - set(lost))
+
+    [check] = harness.assess().steps(CheckMachines)
+
+    assert bool(check.files_snapshot_id) is uses_snapshot
+
+
+def test_new_endpoint_is_accepted_if_the_plan_sets_up_a_blank_machine() -> None:
+    result = replace_machines("cp3").assess(PlanOptions(control_plane_endpoint="lb:6443"))
+
+    assert [check.endpoint for check in result.steps(CheckMachines)] == ["lb:6443"]
+
+
+@pytest.mark.parametrize("lost", [["cp3"], ["cp2", "cp3"], ALL_MEMBERS])
+def test_blank_machine_joins_with_kubeadm_and_the_duration_is_unknown(lost: list[str]) -> None:
+    plan = replace_machines(*lost).plan()
+
+    assert plan.chosen.effects[-1].effect == JOIN_EFFECT
+    assert plan.chosen.expected_seconds is None
+
+
+def test_first_blank_machine_is_initialized_with_kubeadm() -> None:
+    assert "kubeadm init" in replace_machines(*ALL_MEMBERS).plan().chosen.effects[0].effect
+
+
+def test_user_is_not_asked_to_delete_lost_nodes_that_the_plan_deletes() -> None:
+    harness = replace_machines("cp2")
+    harness.power_off("cp3")
+    harness.declare_lost("cp3")
+
+    assert "delete node" not in " ".join(harness.plan().afterwards)

@@ -15,10 +15,13 @@ from builders.planner_input import (
     with_launch,
     with_node,
 )
+from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.kubeadm import steps as kubeadm_steps
 from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
 from etcd_dr.domain.kubeadm.existing_cluster import plan_replacement
 from etcd_dr.domain.members.observation import NOT_PROBED
+from etcd_dr.domain.nodes.api_server_setup import ApiServerSetup
 from etcd_dr.domain.nodes.disk_space import WAL_BYTES
 from etcd_dr.domain.nodes.report import DiskSpace
 from etcd_dr.domain.recovery import steps
@@ -31,6 +34,7 @@ from etcd_dr.domain.recovery.candidate import (
     PlanOptions,
     RecoveryMethod,
 )
+from etcd_dr.domain.recovery.planning import replacement
 from etcd_dr.domain.recovery.planning.replacement import (
     is_stray_member,
     replaced_members,
@@ -293,3 +297,108 @@ def test_disarms_the_corrupt_alarm_if_any_replaced_member_raised_it() -> None:
 
     [disarm] = steps_of(plan, steps.DisarmAlarms)
     assert disarm.alarms == ("CORRUPT",)
+
+
+# Platforms without additional steps
+
+
+def generic_plan(assessment: Assessment, lost_files: MissingControlPlaneFiles = NO_MISSING_FILES) -> StepList:
+    plan = StepList(assessment)
+    replacement.plan_replacement(plan, candidates_for(assessment)[0], lost_files)
+    return plan
+
+
+def test_member_is_removed_and_joins_as_a_learner_between_two_snapshots() -> None:
+    assert [type(step) for step in generic_plan(cluster_with_quorum(WIPED_CP3))] == [
+        steps.Preflight,
+        steps.TakeSnapshot,
+        steps.StopEtcd,
+        steps.RemoveMember,
+        steps.SetDataAside,
+        steps.AddLearner,
+        steps.StartEtcd,
+        steps.PromoteLearner,
+        steps.AwaitCluster,
+        steps.VerifyCluster,
+        steps.TakeSnapshot,
+    ]
+
+
+def test_replaces_the_files_that_differ_from_the_snapshot() -> None:
+    files = MissingControlPlaneFiles(snapshot_id="S", replaced={"node3": {KUBELET_KUBECONFIG: "sha256:0"}})
+
+    [step] = steps_of(generic_plan(cluster_with_quorum(WIPED_CP3), files), steps.ReplaceFiles)
+
+    assert (step.node, step.snapshot_id) == ("node3", "S")
+
+
+# Blank machines
+
+BLANK_CP3 = with_node(replace(WIPED_CP3, is_new_machine=True), is_blank=True)
+BLANK_CP4 = with_node(member("cp4", MemberVerdict.WIPED, id=None, is_voter=False, is_new_machine=True), is_blank=True)
+
+
+def test_blank_machine_at_an_old_address_is_added_after_its_member_is_removed() -> None:
+    [candidate] = candidates_for(cluster_with_quorum(BLANK_CP3))
+
+    assert candidate.summary.startswith("remove cp3 from the cluster, then add node3 to the cluster")
+    assert candidate.expected_seconds is None
+
+
+def test_lost_member_has_no_candidate_of_its_own_if_a_new_machine_replaces_it() -> None:
+    list_entry = Member(0xA3, "cp3", (), ())
+    lost = member("cp3", MemberVerdict.SAID_LOST, node_state=NOT_PROBED, member=list_entry)
+
+    assert [candidate.target for candidate in candidates_for(cluster_with_quorum(lost, BLANK_CP4))] == ["cp4"]
+
+
+def test_blank_machine_requires_a_healthy_node_that_is_accessible() -> None:
+    inaccessible = [member(name, node_state=NOT_PROBED) for name in ("cp1", "cp2")]
+
+    [candidate] = candidates_for(cluster(*inaccessible, BLANK_CP3))
+
+    assert "needs the files of a healthy control-plane node" in candidate.obstacle
+
+
+def test_second_new_machine_lists_the_first_in_its_initial_cluster() -> None:
+    first, second = steps_of(generic_plan(cluster_with_quorum(BLANK_CP3, BLANK_CP4)), steps.StartEtcd)
+
+    assert set(first.joins) == {"cp1", "cp2", "cp3"}
+    assert set(second.joins) == {"cp1", "cp2", "cp3", "cp4"}
+
+
+def kubeadm_plan(assessment: Assessment, *, endpoint: str = "") -> StepList:
+    plan = StepList(assessment)
+    plan_replacement(plan, candidates_for(assessment)[0], NO_MISSING_FILES, endpoint=endpoint)
+    return plan
+
+
+def test_blank_machine_is_checked_against_the_members_that_remain() -> None:
+    lost = member("cp3", MemberVerdict.SAID_LOST, node_state=NOT_PROBED, member=Member(0xA3, "cp3", (), ()))
+
+    [check] = steps_of(kubeadm_plan(cluster_with_quorum(lost, BLANK_CP4)), kubeadm_steps.CheckMachines)
+
+    assert [machine.name for machine in check.kept] == ["cp1", "cp2"]
+
+
+def test_endpoint_is_updated_and_lost_nodes_are_deleted_before_a_blank_machine_joins() -> None:
+    expected = [
+        kubeadm_steps.UpdateEndpoint,
+        kubeadm_steps.RestartKubelet,
+        kubeadm_steps.RestartKubelet,
+        kubeadm_steps.DeleteNodes,
+        kubeadm_steps.JoinControlPlane,
+        steps.VerifyCluster,
+        kubeadm_steps.AwaitNodes,
+        steps.TakeSnapshot,
+    ]
+
+    plan = kubeadm_plan(cluster_with_quorum(BLANK_CP4), endpoint="lb:6443")
+
+    assert [type(step) for step in plan if type(step) in expected][-len(expected) :] == expected
+
+
+def test_api_server_keeps_running_during_the_replacement_of_a_systemd_unit() -> None:
+    wiped = with_node(WIPED_CP3, api_server=ApiServerSetup(is_static_pod=True))
+
+    assert steps_of(kubeadm_plan(cluster_with_quorum(wiped, platform="systemd")), steps.FenceWriters) == []

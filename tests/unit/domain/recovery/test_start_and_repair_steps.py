@@ -17,11 +17,22 @@ from builders.planner_input import (
 )
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.kubeadm.existing_cluster import plan_start_or_repair
-from etcd_dr.domain.members.observation import NOT_PROBED
+from etcd_dr.domain.kubeadm.steps import RestartKubelet
+from etcd_dr.domain.members.observation import NOT_PROBED, ProbeResult
+from etcd_dr.domain.nodes.api_server_setup import ApiServerSetup
 from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
+from etcd_dr.domain.recovery.assessment import (
+    Assessment,
+    KubernetesLayout,
+    MemberAssessment,
+    MemberVerdict,
+    NodeInspection,
+)
+from etcd_dr.domain.recovery.candidate import Candidate
 from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
+from etcd_dr.domain.recovery.planning import start_and_repair
 from etcd_dr.domain.recovery.planning.start_and_repair import (
     alarm_repairs,
     initial_cluster_for_join,
@@ -335,3 +346,75 @@ def test_only_a_changed_systemd_unit_needs_a_reload(platform: str, cause: Cause,
     [candidate] = repair_candidates(cluster_with_quorum(replace(STOPPED_CP3, cause=cause), platform=platform), RATES)
 
     assert ("reload" in candidate.manual_steps[0]) is needs_reload
+
+
+def test_start_of_a_member_with_a_full_database_loses_the_old_revisions() -> None:
+    assessment = cluster_with_quorum(replace(STOPPED_CP3, cause=Cause.NO_SPACE))
+
+    assert start_candidate(assessment, RATES).loss != NO_LOSS
+
+
+def test_one_known_client_url_is_enough_to_verify_a_start() -> None:
+    assessment = cluster(SURVIVOR_CP1, WIPED_CP2, replace(STOPPED_CP3, endpoint=""))
+
+    assert start_candidate(assessment, RATES).is_possible
+
+
+def disk_repair(assessment: Assessment) -> Candidate:
+    return next(c for c in repair_candidates(assessment, RATES) if c.target == Cause.DISK_FULL.value)
+
+
+def test_manual_repair_is_possible_if_it_restores_a_bare_majority() -> None:
+    assert disk_repair(cluster(SURVIVOR_CP1, WIPED_CP2, FULL_DISK_CP3)).is_possible
+
+
+def test_manual_repair_is_blocked_by_an_empty_member_that_cannot_be_stopped() -> None:
+    unstoppable = with_node(WIPED_CP2, is_running=True, etcd=None)
+
+    assert "cannot stop etcd" in disk_repair(cluster(SURVIVOR_CP1, unstoppable, FULL_DISK_CP3)).obstacle
+
+
+def test_manual_repair_reports_an_access_problem_before_a_missing_majority() -> None:
+    assessment = cluster(member("cp1", MemberVerdict.WIPED), WIPED_CP2, FULL_DISK_CP3, access_problem="no access")
+
+    assert disk_repair(assessment).obstacle == "no access"
+
+
+def test_start_on_a_platform_without_additional_steps_ends_with_a_snapshot() -> None:
+    assessment = cluster_with_quorum(STOPPED_CP3)
+    plan = StepList(assessment)
+
+    start_and_repair.plan_start_or_repair(plan, start_candidate(assessment, RATES))
+
+    assert [step.node for step in steps_of(plan, steps.StartEtcd)] == ["node3"]
+    assert isinstance(plan[-1], steps.TakeSnapshot)
+
+
+def test_repair_of_a_full_database_compacts_it_and_disarms_the_alarm() -> None:
+    assessment = cluster_with_quorum(member("cp3", cause=Cause.NO_SPACE, alarms=("NOSPACE",)), alarms=("NOSPACE",))
+    [repair] = alarm_repairs(assessment, RATES)
+    plan = StepList(assessment)
+
+    plan_start_or_repair(plan, repair)
+
+    assert len(steps_of(plan, steps.CompactHistory)) == 1
+    assert [step.alarms for step in steps_of(plan, steps.DisarmAlarms)] == [("NOSPACE",)]
+
+
+@pytest.mark.parametrize(
+    ("running", "restarted"),
+    [
+        pytest.param([member("cp1"), member("cp2")], ["node3"], id="with quorum"),
+        pytest.param([SURVIVOR_CP1, WIPED_CP2], ["node1", "node3", "api"], id="without quorum"),
+    ],
+)
+def test_restarts_the_kubelets_of_the_api_servers_that_lost_etcd(
+    running: list[MemberAssessment], restarted: list[str]
+) -> None:
+    api_server = ApiServerSetup(is_static_pod=True, is_declared=True)
+    report = NodeReport("api", writers={"kube-apiserver": True}, api_server=api_server)
+    layout = KubernetesLayout(separate_nodes=(NodeInspection("api", "ssh api", ProbeResult(report)),))
+
+    plan = start_plan(cluster(*running, STOPPED_CP3, kubernetes=layout))
+
+    assert [step.node for step in steps_of(plan, RestartKubelet)] == restarted

@@ -11,7 +11,7 @@ from builders.planner_input import (
 from etcd_dr.domain.kubeadm.kubernetes_plan import start_first_api_server
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.planning.platform import PlanningRules
-from etcd_dr.domain.recovery.planning.step_list import StepList
+from etcd_dr.domain.recovery.planning.step_list import StepList, insert_steps
 
 
 def test_numbers_the_steps_from_one() -> None:
@@ -48,3 +48,11 @@ def test_starts_one_api_server_first_only_if_there_are_several(nodes: list[str],
     start_first_api_server(plan, nodes)
 
     assert [step.node for step in plan] == started_first
+
+
+def test_renumbers_the_steps_after_an_insertion() -> None:
+    plan = StepList(cluster_with_quorum())
+    plan.add_on_nodes(steps.StopEtcd, ["node1", "node2"], why="the cluster is being restored")
+    first, second = plan
+
+    assert [step.id for step in insert_steps([first], [(0, second)])] == ["01-stop-etcd-node2", "02-stop-etcd-node1"]

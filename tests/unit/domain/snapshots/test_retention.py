@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcd_dr.domain.changes.change_log import ChangeLog, Segment, SegmentName
-from etcd_dr.domain.changes.retention import RetainedLog
+from etcd_dr.domain.changes.retention import RetainedLog, bases_to_keep
 from etcd_dr.domain.clock_skew import MAX_CLOCK_SKEW
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.retention.policy import (
@@ -24,11 +24,20 @@ from etcd_dr.domain.retention.policy import (
 )
 from etcd_dr.domain.retention.policy import RetentionReasonCode as Reason
 from etcd_dr.domain.signatures import UNSIGNED
+from etcd_dr.domain.snapshots.ancestry import Ancestry
 from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry
 from etcd_dr.domain.snapshots.manifest import SourceFacts, StageFacts
 from etcd_dr.domain.snapshots.ordering import TIME_LABEL
+from etcd_dr.domain.snapshots.recovery_facts import HISTORY_PROTECTION
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.verification import DrillRecord, VerificationLevel, VerificationOrigin, VerificationResult
+from etcd_dr.domain.snapshots.verification import (
+    DrillRecord,
+    FailedDryRun,
+    PassedDryRun,
+    VerificationLevel,
+    VerificationOrigin,
+    VerificationResult,
+)
 from fakes.catalog import (
     State,
     catalog_of,
@@ -614,3 +623,42 @@ def test_forecast_keeps_a_base_snapshot_as_long_as_its_change_log() -> None:
     for changes, days in ((None, 1), (log, 8)):
         forecast = forecast_retention(MONTH, [str(base.id)], policy, now=NOW, interval=DAY, changes=changes)
         assert (forecast.until - NOW).days == days
+
+
+def with_dry_run(taken_at: str, *, at: str, passed: bool) -> Snapshot:
+    time = utc_time(at)
+    if passed:
+        fields = {"dry_run": PassedDryRun(at=time, by="me")}
+    else:
+        fields = {"failed_dry_run": FailedDryRun(at=time, by="me", reason="no access")}
+    return with_verification(snapshot(taken_at), VerificationLevel.INTACT, at=time, **fields)
+
+
+@pytest.mark.parametrize(
+    ("failed_at", "keeps_failure"), [("2026-08-11", False), ("2026-08-12", True), ("2026-08-13", True)]
+)
+def test_keeps_the_latest_successful_dry_run_and_a_failure_that_it_has_not_superseded(
+    failed_at: str, keeps_failure: bool
+) -> None:
+    earlier = with_dry_run("2026-08-01", at="2026-08-10", passed=True)
+    latest = with_dry_run("2026-08-02", at="2026-08-12", passed=True)
+    failed = with_dry_run("2026-08-03", at=failed_at, passed=False)
+
+    plan = decide(KEEP_ONE, earlier, latest, failed, snapshot("2026-08-20"))
+
+    assert ids(plan.removed) == ids([earlier] if keeps_failure else [earlier, failed])
+
+
+@pytest.mark.parametrize(("newest_age", "is_kept"), [(HISTORY_PROTECTION, True), (HISTORY_PROTECTION + HOUR, False)])
+def test_a_clone_expires_only_after_its_newest_snapshot(newest_age: timedelta, is_kept: bool) -> None:
+    first = snapshot(NOW - 200 * DAY)
+    ancestry = Ancestry(history=str(first.id), clone=str(first.id))
+    clone = tuple(with_manifest(entry, ancestry=ancestry) for entry in (first, snapshot(NOW - newest_age)))
+
+    plan = decide_retention(replace(catalog_of(snapshot(NOW)), elsewhere=clone), KEEP_ONE, now=NOW)
+
+    assert (clone[-1].id in ids(plan.kept)) is is_kept
+
+
+def test_a_change_log_without_snapshots_needs_no_base() -> None:
+    assert bases_to_keep(RetainedLog(ChangeLog.of([]), DAY), []) == {}

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 import pytest
 
 from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus
+from etcd_dr.domain.snapshots.ancestry import Ancestry, Fork, ForkCause
 from etcd_dr.domain.snapshots.catalog import Catalog, UncommittedEntry, UnreadableEntry, VanishedSnapshot
 from etcd_dr.domain.snapshots.hidden import HiddenSnapshot
+from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL
 from etcd_dr.domain.snapshots.selection import (
     AtRevision,
     AtTime,
@@ -27,7 +29,15 @@ from etcd_dr.domain.snapshots.selection import (
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ManifestVersionUnknown, SnapshotAmbiguous, SnapshotNotFound, SnapshotNotVouched, UsageError
 from etcd_dr.hints import hint_commands
-from fakes.catalog import catalog_of, daily_snapshots, signature_checked_catalog, signed, snapshot, utc_time
+from fakes.catalog import (
+    catalog_of,
+    daily_snapshots,
+    signature_checked_catalog,
+    signed,
+    snapshot,
+    utc_time,
+    with_manifest,
+)
 
 MONDAY, TUESDAY, WEDNESDAY, THURSDAY, FRIDAY = daily_snapshots("2026-08-17", "2026-08-21")
 NOW = utc_time("2026-08-22")
@@ -325,3 +335,58 @@ def test_id_prefix_requires_four_characters() -> None:
     assert parse_selector("4cb2") == ById("4cb2")
     with pytest.raises(UsageError, match="too short"):
         parse_selector("4cb")
+
+
+@pytest.mark.parametrize(
+    ("until", "is_reported"), [(None, True), (TUESDAY.taken_at, True), (TUESDAY.taken_at - SECOND, False)]
+)
+def test_reports_an_unreadable_snapshot_up_to_the_requested_time(until: datetime | None, is_reported: bool) -> None:
+    catalog = replace(
+        catalog_of(MONDAY), unreadable=(UnreadableEntry(str(TUESDAY.id), "manifest.invalid", "not JSON"),)
+    )
+
+    assert ("not JSON" in describe_skipped(catalog, after=MONDAY, until=until)) is is_reported
+
+
+SAFETY = with_manifest(TUESDAY, labels={SAFETY_LABEL: "true"})
+
+
+@pytest.mark.parametrize(
+    ("selected", "until", "is_reported"),
+    [
+        pytest.param(MONDAY, None, True, id="skipped"),
+        pytest.param(SAFETY, None, False, id="selected"),
+        pytest.param(MONDAY, MONDAY.taken_at, False, id="after the requested time"),
+    ],
+)
+def test_reports_a_skipped_safety_snapshot(selected: Snapshot, until: datetime | None, is_reported: bool) -> None:
+    note = describe_skipped(catalog_of(MONDAY, SAFETY), after=selected, until=until)
+
+    assert ("safety snapshot" in note) is is_reported
+
+
+@pytest.mark.parametrize(
+    ("is_located", "until", "is_reported"),
+    [
+        pytest.param(False, None, True, id="the cluster may have moved"),
+        pytest.param(True, None, False, id="the machines are known"),
+        pytest.param(False, FRIDAY.taken_at, False, id="a time was requested"),
+    ],
+)
+def test_reports_a_newer_snapshot_of_a_clone(is_located: bool, until: datetime | None, is_reported: bool) -> None:
+    fork = Fork(cause=ForkCause.CLONE, after=str(MONDAY.id))
+    clone = with_manifest(TUESDAY, ancestry=Ancestry(history=str(TUESDAY.id), fork=fork, clone=str(TUESDAY.id)))
+    catalog = replace(catalog_of(MONDAY), elsewhere=(clone,), is_located=is_located)
+
+    assert ("from a clone" in describe_skipped(catalog, after=MONDAY, until=until)) is is_reported
+
+
+def test_time_does_not_select_a_later_snapshot_whose_date_is_too_early() -> None:
+    misdated = replace(MONDAY, corrected_order=THURSDAY.order)
+
+    assert select(catalog_of(TUESDAY, misdated), AtTime(WEDNESDAY.taken_at)).snapshot.id == TUESDAY.id
+
+
+@pytest.mark.parametrize("now", ["2026-08-22 00:00:00", "2026-08-22 23:59:58"])
+def test_time_of_day_is_not_relative_near_midnight(now: str) -> None:
+    assert not parse_time_selector("yesterday 10:00", now=utc_time(now)).is_relative

@@ -6,7 +6,7 @@ import pytest
 
 from etcd_dr.domain.keys.undo_jobs import RESUME_PERIOD
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.retention.undo import expired_jobs, latest_undo_cutoff
+from etcd_dr.domain.retention.undo import MIN_UNDO_RETENTION, expired_jobs, latest_undo_cutoff
 from fakes.catalog import catalog_of, snapshot, utc_time
 
 NOW = utc_time("2026-08-20 03:00")
@@ -32,3 +32,12 @@ def test_unreadable_run_is_kept_with_the_runs_that_it_may_have_resumed() -> None
     older = run_id(RESUME_PERIOD + 2 * SECOND)
 
     assert expired_jobs([older, resumable, unreadable], {unreadable: None}, cutoff=NOW) == [[older]]
+
+
+@pytest.mark.parametrize("is_pruned", [True, False])
+def test_cutoff_is_the_oldest_remaining_snapshot_or_else_the_minimum_retention(is_pruned: bool) -> None:
+    old = snapshot("2026-07-01")
+
+    cutoff = latest_undo_cutoff(catalog_of(old, snapshot(NOW)), [old.id] if is_pruned else [], now=NOW)
+
+    assert cutoff == (NOW - MIN_UNDO_RETENTION if is_pruned else old.taken_at)

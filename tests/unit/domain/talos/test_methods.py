@@ -16,21 +16,32 @@ from etcd_dr.domain.recovery.assessment import (
     NodeInspection,
     UserDeclaration,
 )
-from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.planning import source_choice
 from etcd_dr.domain.recovery.planning.new_cluster import expected_ids
 from etcd_dr.domain.recovery.planning.planner import propose_candidates
 from etcd_dr.domain.recovery.planning.situation import RecoverySituation
+from etcd_dr.domain.recovery.steps import BuildData
+from etcd_dr.domain.snapshots.selection import parse_selector
 from etcd_dr.domain.talos import reports
-from etcd_dr.domain.talos.methods import IN_CONTAINER, REPLACE_CONTAINER, join_obstacle
+from etcd_dr.domain.talos.methods import (
+    IN_CONTAINER,
+    REPLACE_CONTAINER,
+    choose_survivor,
+    join_obstacle,
+    start_candidate,
+)
 from etcd_dr.domain.talos.steps import (
     TalosBootstrap,
     TalosDefragmentMember,
     TalosDisarmAlarms,
+    TalosPreflight,
     TalosRemoveMember,
     TalosWipe,
 )
 from fakes.clock import START_TIME
+from scenarios.planning.situations import plan_method
 from unit.domain.talos.talos_nodes import (
     CATALOG,
     HAS_DATA,
@@ -43,6 +54,7 @@ from unit.domain.talos.talos_nodes import (
     plan_for,
     serving_cluster,
     step_kinds,
+    with_member,
 )
 
 MIB = 1 << 20
@@ -381,3 +393,74 @@ def test_joining_node_needs_space_only_for_the_data(missing_bytes: int, has_etcd
     assert bool(join_obstacle(reports.talos_report(joiner.node_state.value), source_bytes=1 << 30)) == bool(
         missing_bytes
     )
+
+
+def test_waits_for_running_members_to_reconnect_without_a_reboot() -> None:
+    assessment = assess_nodes(*TWO_INTACT_NODES)
+    for name in ("cp1", "cp2"):
+        assessment = with_member(assessment, name, verdict=MemberVerdict.ANSWERS)
+
+    start = start_candidate(assessment)
+
+    assert start.is_possible
+    assert start.effects == ()
+
+
+def test_start_checks_only_the_nodes_that_it_reboots() -> None:
+    plan = plan_for(serving_cluster(third=MemberVerdict.DOWN), RecoveryMethod.START)
+
+    assert [step.nodes for step in plan.steps if isinstance(step, TalosPreflight)] == [("10.0.0.3",)]
+
+
+@pytest.mark.parametrize(("service_state", "is_rebooted"), [("Failed", True), ("Preparing", False)])
+def test_empty_node_is_rebooted_only_if_it_has_stopped_joining(service_state: str, is_rebooted: bool) -> None:
+    empty = node(3, service_state=service_state)
+
+    replacement = candidate_for(serving_cluster(*TWO_INTACT_NODES, empty), RecoveryMethod.REPLACE)
+    restore = candidate_for(assess_nodes(empty), RecoveryMethod.RESTORE)
+
+    assert ("reboot the node" in replacement.effects[0].effect) is is_rebooted
+    assert ("reboot the node" in restore.effects[0].effect) is is_rebooted
+    assert restore.effects[0].effect.startswith("start etcd")
+
+
+def test_restore_warns_that_an_empty_node_is_wiped_if_it_joins_the_old_cluster() -> None:
+    restore = candidate_for(serving_cluster(*TWO_INTACT_NODES, node(3)), RecoveryMethod.RESTORE)
+
+    effect = restore.effects[2].effect
+    assert effect.startswith("start etcd")
+    assert "If the node joins the old cluster first, wipe" in effect
+
+
+def test_survivor_is_chosen_by_the_general_rules_if_all_revisions_are_known() -> None:
+    assessment = assess_nodes(failed_node(1), failed_node(2), node(3))
+    assessment = with_member(assessment, "cp1", revision=900, can_be_source=True)
+    assessment = with_member(assessment, "cp2", revision=1000, can_be_source=True)
+
+    assert choose_survivor(assessment, DEFAULT_OPTIONS) == source_choice.choose_survivor(assessment, DEFAULT_OPTIONS)
+
+
+def test_uninspected_data_is_no_obstacle_if_there_are_no_new_members() -> None:
+    restore = candidate_for(assess_nodes(UNREACHABLE_NODE), RecoveryMethod.RESTORE)
+
+    assert not restore.is_possible
+    assert "may still have old data" not in restore.obstacle
+
+
+def test_rollback_takes_a_safety_snapshot_before_the_first_wipe() -> None:
+    assessment = replace(serving_cluster(), cluster_id=0xC1)
+    options = PlanOptions(
+        selector=parse_selector(str(CATALOG.snapshots[0].id)), allow_data_loss=True, allow_cluster_mismatch=True
+    )
+    situation = RecoverySituation(assessment, ProbeResult(CATALOG), options)
+
+    kinds = step_kinds(plan_method(situation, RecoveryMethod.RESTORE))
+
+    assert kinds.index("take-snapshot") < kinds.index("talos-wipe")
+
+
+def test_data_is_built_in_a_phase_of_its_own() -> None:
+    plan = plan_for(assess_nodes(node(1)))
+
+    [build] = (step for step in plan.steps if isinstance(step, BuildData))
+    assert [step for step in plan.steps if step.phase == build.phase] == [build]

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from builders.planning_result import assert_step_order
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.domain.recovery.assessment import (
@@ -26,7 +27,13 @@ from etcd_dr.domain.talos.machine_config import MachineConfig, StoredConfig
 from etcd_dr.domain.talos.maintenance import MaintenanceMachine
 from etcd_dr.domain.talos.new_machines import plan_moves
 from etcd_dr.domain.talos.reports import report_from_maintenance
-from etcd_dr.domain.talos.steps import TalosApplyConfig
+from etcd_dr.domain.talos.steps import (
+    TalosApplyConfig,
+    TalosAwaitMembers,
+    TalosCheckConfig,
+    TalosCompareConfigs,
+    TalosPreflight,
+)
 from etcd_dr.workflows.snapshots.commit import topology_of
 from fakes.catalog import catalog_of
 from fakes.clock import START_TIME
@@ -233,3 +240,48 @@ def test_reports_an_endpoint_that_no_machine_has(address: str, is_reported: bool
     plan = plan_for(assess_with(node(1), node(2), blank(address, "cp3", configs=configs)))
 
     assert any("Kubernetes endpoint" in warning for warning in plan.chosen.warnings) is is_reported
+
+
+def test_restore_compares_the_configurations_and_runs_the_preflight_only_on_configured_nodes() -> None:
+    plan = plan_for(assess_with(node(1), node(2), blank("10.0.0.3")))
+
+    assert [step.nodes for step in plan.steps if isinstance(step, TalosPreflight)] == [("10.0.0.1", "10.0.0.2")]
+    assert_step_order(plan, [TalosCheckConfig, TalosCompareConfigs, TalosApplyConfig])
+
+
+def test_replacement_checks_the_configuration_and_waits_for_the_new_machine() -> None:
+    plan = plan_for(with_quorum(assess_with(failed_node(1), failed_node(2), blank("10.0.0.3"))))
+
+    assert [step.nodes for step in plan.steps if isinstance(step, TalosPreflight)] == [("10.0.0.1", "10.0.0.2")]
+    assert_step_order(plan, [TalosCheckConfig, TalosCompareConfigs, TalosApplyConfig, TalosAwaitMembers])
+    assert [step.via for step in plan.steps if isinstance(step, TalosAwaitMembers)] == ["10.0.0.1"]
+
+
+def test_effect_on_a_blank_machine_starts_with_its_setup() -> None:
+    restore = candidate_for(assess_with(node(1), node(2), blank("10.0.0.3")), RecoveryMethod.RESTORE)
+
+    assert restore.effects[2].effect.startswith("apply ")
+
+
+def test_new_machine_that_has_its_configuration_only_joins() -> None:
+    configured = replace(node(3), is_new=True)
+
+    replacement = candidate_for(
+        with_quorum(assess_with(failed_node(1), failed_node(2), configured)), RecoveryMethod.REPLACE
+    )
+
+    assert [effect.effect for effect in replacement.effects] == ["Talos then adds the node as a learner"]
+
+
+def test_replacement_without_quorum_does_not_ask_to_fix_the_new_machine() -> None:
+    assessment = assess_with(failed_node(1), node(2), blank("10.0.0.3", configs=[]))
+
+    assert "machine configuration" not in candidate_for(assessment, RecoveryMethod.REPLACE).obstacle
+
+
+def test_bootstraps_the_node_at_the_kubernetes_endpoint() -> None:
+    configs = [replace(config, resolved_endpoint=("10.0.0.3",)) for config in CONFIGS]
+
+    plan = plan_for(assess_with(*(blank(f"10.0.0.{n}", configs=configs) for n in (1, 2, 3))))
+
+    assert plan.expected.members[0].node == "10.0.0.3"

@@ -270,3 +270,35 @@ def test_rejects_an_unsigned_record_unless_the_recovery_is_explicitly_trusted(
     assert f"--trust-unsigned {ID}" in raised.value.next_step
     assert trusting.plan(ID) is not None
     assert trusting.entries(ID)
+
+
+def test_reading_during_an_outage_reports_the_local_entries_as_lag(
+    env: FakeEnvironment, journal: MirroredJournal, local: StoreJournal
+) -> None:
+    store_entries(local, 1, 2)
+    env.store.faults.is_unreachable = True
+
+    journal.entries(ID)
+
+    assert journal.lag == 2
+
+
+def test_report_is_not_mirrored_if_the_entries_cannot_be_mirrored(
+    env: FakeEnvironment, journal: MirroredJournal, local: StoreJournal
+) -> None:
+    store_entries(local, 1, 2)
+    env.store.faults.is_unreachable = True
+
+    journal.put_report(ID, "report.md", b"report")
+
+    assert [event.fields["entries"] for event in env.events.named("journal.mirror_lags")] == [2]
+
+
+def test_mirrors_the_plan_of_a_recovery_that_was_started_without_the_store(
+    journal: MirroredJournal, local: StoreJournal, mirror: StoreJournal
+) -> None:
+    local.create(make_empty_plan())
+
+    journal.append(entry(1))
+
+    assert mirror.plan(ID) == make_empty_plan()

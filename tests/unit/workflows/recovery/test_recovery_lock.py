@@ -309,3 +309,21 @@ def test_reports_a_store_that_treats_a_deleted_key_as_taken(main: Archive) -> No
         acquire_lock(archive, LOCK)
 
     assert archive.store.keys == []
+
+
+def test_skips_a_store_whose_lock_is_damaged(both: Archive, offsite: Archive) -> None:
+    offsite.store.add_object(LOCK_KEY, b"not JSON")
+
+    [(store, error)] = acquire_lock(both, LOCK).skipped
+
+    assert store.name == "offsite"
+    assert "the recovery lock is damaged" in error.message
+
+
+def test_a_release_fails_if_a_takeover_appends_its_record_first(main: Archive) -> None:
+    acquire_lock(main, LOCK)
+    main.store.fail("delete", ObjectLocked("under retention"))
+    main.store.before_put[successor_key(LOCK)] = lambda: acquire_lock(main, TAKEOVER_LOCK, force_unlock=True)
+
+    assert not release_lock(main, LOCK.recovery_id)
+    assert read_lock(main) == TAKEOVER_LOCK
