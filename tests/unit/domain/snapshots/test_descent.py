@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 import pytest
 
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.snapshots.ancestry import Ancestry, Fork, ForkCause, Relation
 from etcd_dr.domain.snapshots.descent import DescentEvidence, decide_ancestry, first_ancestry, follow_history
+from etcd_dr.domain.snapshots.history_tree import HistoryBranch
 from etcd_dr.domain.snapshots.manifest import TopologyMember
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.timeline import build_timeline
@@ -66,3 +69,50 @@ def test_only_a_recovery_on_new_machines_moves_the_cluster(
 
     assert ancestry.parent == str(parent.id)
     assert (ancestry.clone is not None) is is_clone
+
+
+def test_recovery_on_new_machines_makes_the_only_clone_the_cluster() -> None:
+    clone = on_machine(PARENT, "staging", Ancestry(history=str(PARENT.id), clone=str(PARENT.id)))
+    tree = build_timeline([clone]).tree
+
+    ancestry = decide_ancestry(on_machine(CHILD, "new"), tree, lambda _: DescentEvidence(), by_recovery=True)
+
+    assert ancestry.clone is None
+
+
+def after_losses(*snapshots: Snapshot) -> HistoryBranch:
+    """Return the current history after each snapshot has lost the data of its predecessor."""
+    recorded = [with_manifest(snapshots[0], ancestry=Ancestry(history=str(snapshots[0].id)))]
+    for lost, first in pairwise(snapshots):
+        fork = Fork(cause=ForkCause.LOSS, after=str(lost.id))
+        recorded.append(with_manifest(first, ancestry=Ancestry(history=str(first.id), fork=fork)))
+    return build_timeline(recorded).head
+
+
+@pytest.mark.parametrize(("revision", "has_returned"), [(899, True), (900, False)])
+def test_lost_history_can_return_until_the_current_history_reaches_its_revision(
+    revision: int, has_returned: bool
+) -> None:
+    current = snapshot("2026-08-18", revision=revision, entries=1000)
+    new = snapshot("2026-08-19", revision=950, entries=1100)
+
+    ancestry = follow_history(
+        new, after_losses(PARENT, current), lambda stored: DescentEvidence(has_last_write=stored.id == PARENT.id)
+    )
+
+    assert ancestry.parent == str(PARENT.id if has_returned else current.id)
+
+
+@pytest.mark.parametrize("returned", [0, 1])
+def test_matching_records_show_which_lost_history_has_returned(returned: int) -> None:
+    lost = (PARENT, snapshot("2026-08-18", revision=800, entries=900))
+    head = after_losses(*lost, snapshot("2026-08-19", revision=700, entries=800))
+
+    def compare(stored: Snapshot) -> DescentEvidence:
+        if stored.id == head.tip.id:
+            return DescentEvidence()
+        return DescentEvidence(ClusterMatch.SAME if stored.id == lost[returned].id else ClusterMatch.DIFFERENT)
+
+    ancestry = follow_history(snapshot("2026-08-20", revision=950, entries=1100), head, compare)
+
+    assert ancestry.parent == str(lost[returned].id)

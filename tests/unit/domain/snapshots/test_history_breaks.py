@@ -154,3 +154,18 @@ def test_unfinished_rollback_is_offered_only_if_it_has_keys(keys: int, history_c
     safety = with_manifest(snapshot("2026-08-18", keys=keys), labels={SAFETY_LABEL: "true"})
 
     assert len(build_timeline([snapshot("2026-08-17"), safety]).plausible_histories(is_rollback=False)) == history_count
+
+
+def test_intended_restore_is_no_break() -> None:
+    assert HistoryBreak.before(build_timeline([LAST, forked("2026-08-18", ForkCause.RESTORE, after=LAST)]).head) is None
+
+
+def test_history_after_a_restore_omits_a_later_snapshot_of_the_old_history() -> None:
+    restored = forked("2026-08-18", ForkCause.RESTORE, after=LAST)
+    late = with_manifest(snapshot("2026-08-19"), ancestry=Ancestry(history=str(LAST.id)))
+    original = with_manifest(LAST, ancestry=Ancestry(history=str(LAST.id)))
+    newest = with_manifest(snapshot("2026-08-20"), ancestry=restored.manifest.ancestry)
+
+    [history] = build_timeline([original, restored, late, newest]).plausible_histories(is_rollback=False)
+
+    assert history.snapshots == (restored, newest)

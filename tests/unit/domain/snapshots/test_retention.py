@@ -662,3 +662,17 @@ def test_a_clone_expires_only_after_its_newest_snapshot(newest_age: timedelta, i
 
 def test_a_change_log_without_snapshots_needs_no_base() -> None:
     assert bases_to_keep(RetainedLog(ChangeLog.of([]), DAY), []) == {}
+
+
+@pytest.mark.parametrize(
+    ("policy", "keeps_misdated"), [(RetentionPolicy(keep_last=2), True), (RetentionPolicy(keep_daily=2), False)]
+)
+def test_keep_last_follows_the_corrected_order_and_calendar_rules_follow_the_date(
+    policy: RetentionPolicy, keeps_misdated: bool
+) -> None:
+    regular = snapshot("2026-08-10", revision=100)
+    misdated = replace(snapshot("2026-08-01", revision=200), corrected_order=snapshot("2026-08-11").order)
+
+    plan = decide(policy, regular, misdated, snapshot("2026-08-20", revision=300))
+
+    assert ids(plan.removed) == ids([regular if keeps_misdated else misdated])

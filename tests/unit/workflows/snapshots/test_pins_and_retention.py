@@ -9,7 +9,7 @@ import pytest
 from builders.environment import FakeEnvironment
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.pin import Pin
-from etcd_dr.errors import SnapshotNotFound, StoreDenied, StoreFull
+from etcd_dr.errors import ObjectLocked, SnapshotNotFound, StoreDenied, StoreFull
 from etcd_dr.workflows.snapshots.other_pins import OtherStorePins
 from etcd_dr.workflows.snapshots.removal import pin_in_stores
 from etcd_dr.workflows.snapshots.retention import add_free_space_hint, apply_retention
@@ -36,7 +36,7 @@ def test_pin_fails_if_no_store_accepts_it(env: FakeEnvironment) -> None:
 
 def test_pin_supersedes_a_locked_pin(env: FakeEnvironment) -> None:
     env.add_stored_snapshot(replace(OLD, pin=PIN.replace(reason="upgrade")))
-    env.store.lock(env.layout.pin(OLD.id), legal_hold=True)
+    env.store.fail("put", ObjectLocked("under retention"))
 
     assert pin_in_stores([env.archive], OLD.id, PIN) == {}
     assert env.catalog.newest.pin.reason == "audit"
