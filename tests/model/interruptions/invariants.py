@@ -82,6 +82,8 @@ def _check_observation(play: Play) -> Iterator[Violation]:
     if play.effect is not Effect.INVALIDATES_PLAN:
         return
     case = play.case
+    if play.plan.method is RecoveryMethod.REPLACE and case.event == "member is removed" and not play.error:
+        return  # The event has removed the damaged member, which the plan would have done too.
     actions = [f"{action.call} on {action.machine.name}" for action in play.later_actions]
     moved = [a.machine.name for a in play.later_actions if a.call == "set_data_aside" and a.machine in play.changed]
     if actions and _is_observable(play):

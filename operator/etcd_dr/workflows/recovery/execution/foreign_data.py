@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import format_etcd_id, quorum_size
 from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.execution.journal import RecoveryState
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import ExpectedCluster, aside_suffix
@@ -22,7 +23,8 @@ from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
 
 def find_nodes_with_foreign_data(position: RecoveryPosition, ports: RecoveryPorts) -> list[str]:
     """Inspect the nodes on which an abort would stop or start etcd. The abort reports an unreachable node."""
-    if ports.control_plane is None:
+    # A plan that reattaches volumes installs unknown data itself.
+    if ports.control_plane is None or position.plan.method is RecoveryMethod.RESERVE:
         return []
     names = {
         step.node for step in position.started if isinstance(step, StopEtcd | StartEtcd | SetDataAside | PlaceData)
