@@ -85,14 +85,16 @@ def test_resume_in_a_terminal_lists_what_it_stops_and_asks(nodes, monkeypatch):
 
     declined = nodes.spawn("recover", "resume")
     declined.expect(r"stop etcd on m1[\s\S]+move the old data directory aside on m1")
-    declined.answer("Type the cluster name", "q")
+    declined.expect("to continue: ")
+    declined.sendline("q")
 
     assert declined.status_after("recover abort") == 130
     assert member.pid == pid
     assert "nothing is lost" in " ".join(nodes.cli("recover", "abort").err.split())
 
     confirmed = nodes.spawn("recover", "resume")
-    confirmed.answer("Type the cluster name", "prod")
+    confirmed.expect("to continue: ")
+    confirmed.sendline("prod")
 
     assert confirmed.status_after("recovered and verified") == 0
 
