@@ -323,7 +323,10 @@ def test_uses_the_configuration_of_an_older_snapshot(start_site: StartSite) -> N
     site.assert_serves(b"/newer", members=1)
 
 
-def test_recovery_stops_if_the_new_machine_joins_a_cluster_that_was_declared_lost(start_site: StartSite) -> None:
+@pytest.mark.parametrize("is_after_the_gate", [False, True])
+def test_recovery_stops_if_the_new_machine_joins_a_cluster_that_was_declared_lost(
+    start_site: StartSite, monkeypatch: pytest.MonkeyPatch, is_after_the_gate: bool
+) -> None:
     """The old node is running, but etcd-dr cannot reach its Talos API. A bootstrap would create a second cluster."""
     site = start_site(nodes=1, static_hostnames=False)
     [old] = site.simulator.machines
@@ -332,11 +335,14 @@ def test_recovery_stops_if_the_new_machine_joins_a_cluster_that_was_declared_los
     blank = site.simulator.add_blank_machine()
     stall_in_installation(site, blank, replaces="talos-1", nodes=[old.address])
     site.simulator.wait_until(lambda: len(site.simulator.machines) == 2 and site.simulator.machines[1].is_serving)
+    if is_after_the_gate:
+        monkeypatch.setattr("etcd_dr.workflows.recovery.execution.gate.Gate._observe", lambda _: None)
 
     result = site("recover", "resume", "-o", "json")
 
-    assert "talos-apply-config" in result.error["context"]["step"]
-    assert "joined a cluster that is still running" in result.error["message"]
+    reason = "joined a cluster that is still running" if is_after_the_gate else "the cluster has regained quorum"
+    assert reason in result.error["message"]
+    assert all(machine.is_serving for machine in site.simulator.machines)
 
 
 def test_direct_etcd_access_extends_to_the_new_machine(start_site: StartSite) -> None:
