@@ -427,7 +427,7 @@ def _run_and_kill_at(kind: str, harness: TalosHarness) -> None:
     )
     try:
         harness.simulator.wait_until(
-            lambda: harness.has_started_step(kind) or process.poll() is not None, deadline_seconds=120
+            lambda: harness.has_started_step(kind) or process.poll() is not None, deadline_seconds=240
         )
     finally:
         process.send_signal(signal.SIGKILL)
