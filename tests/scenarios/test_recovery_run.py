@@ -291,7 +291,8 @@ def test_failed_restore_is_reported_once_and_retried_on_resume(recovery: Recover
 
 @pytest.mark.suite("integration")
 def test_resume_downloads_the_snapshot_again_if_the_local_file_changed(recovery: RecoveryHarness) -> None:
-    recovery.run_until_node_fails("stop_etcd")
+    recovery.control_plane.node("cp2").deny("stage_data", times=1)
+    recovery.run_expecting_failure()
     source = local_directory(recovery) / "work" / "source" / "snapshot.db"
     before = download_count(recovery)
     source.write_bytes(source.read_bytes()[:-1] + b"x")
