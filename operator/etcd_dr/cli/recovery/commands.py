@@ -511,7 +511,8 @@ def abort(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
 
 def _describe_abort(position: RecoveryPosition, session: RecoverySession, ports: RecoveryPorts) -> str:
     if foreign_nodes := find_nodes_with_foreign_data(position, ports):
-        return f"aborting recovery {position.plan.recovery_id} loses nothing. {describe_foreign_data(foreign_nodes)}"
+        description = describe_foreign_data(foreign_nodes, position)
+        return f"aborting recovery {position.plan.recovery_id} loses nothing. {description}"
     platform = RecoveryCli.for_platform(position.plan.platform)
     return platform.describe_abort(position, is_serving=partial(_may_be_serving, session))
 

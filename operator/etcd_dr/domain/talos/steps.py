@@ -242,6 +242,7 @@ class TalosWipe(NodeStep):
 
 class TalosAwaitReady(PlanStep):
     activity = StepActivity(Purpose.INSTALL, "wait for the nodes")
+    disruption = Disruption.NONE
     is_wait = True
     kind: Literal["talos-await-ready"] = "talos-await-ready"
     title: str = "wait for all nodes to be ready for bootstrap"

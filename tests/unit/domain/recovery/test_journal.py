@@ -202,3 +202,9 @@ def test_long_failure_detail_is_truncated_to_one_line() -> None:
     monitored = MonitoredRecovery.of(journal(failure), lock=LOCK)
 
     assert monitored.detail == "x" * 200
+
+
+def test_remembers_the_steps_that_were_undone():
+    entries = journal(*STEP_A_SUCCEEDS, entry(EntryKind.INTENT, "b"), entry(EntryKind.UNDONE, "b"))
+
+    assert JournalProgress.of(entries).undone_steps == {"b"}

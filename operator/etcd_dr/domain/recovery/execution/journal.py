@@ -112,6 +112,7 @@ class JournalProgress:
     paused_steps: frozenset[str] = frozenset()
     """The steps at which the recovery paused to wait for the user."""
     finished_at: datetime | None = None
+    undone_steps: frozenset[str] = frozenset()
 
     @classmethod
     def of(cls, entries: Iterable[JournalEntry]) -> JournalProgress:
@@ -120,6 +121,7 @@ class JournalProgress:
         failure = None
         done: set[str] = set()
         paused_steps: set[str] = set()
+        undone_steps: set[str] = set()
         started_steps: list[str] = []
         facts: dict[str, StepFacts] = {}
         started_at: datetime | None = None
@@ -144,6 +146,7 @@ class JournalProgress:
                 case EntryKind.STOPPED if entry.step:
                     paused_steps.add(entry.step)
                 case EntryKind.UNDONE:
+                    undone_steps.add(entry.step)
                     done.discard(entry.step)
                     if entry.step in started_steps:
                         started_steps.remove(entry.step)
@@ -159,6 +162,7 @@ class JournalProgress:
             started_at=started_at,
             paused_steps=frozenset(paused_steps),
             finished_at=finished_at,
+            undone_steps=frozenset(undone_steps),
         )
 
 

@@ -11,7 +11,6 @@ from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import format_etcd_id, quorum_size
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from etcd_dr.domain.recovery.execution.journal import RecoveryState
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import ExpectedCluster, aside_suffix
 from etcd_dr.domain.recovery.steps import FenceWriters, PlaceData, PlanStep, SetDataAside, StartEtcd, StopEtcd
@@ -49,10 +48,16 @@ def is_safe_to_undo(step: PlanStep, foreign_nodes: Sequence[str]) -> bool:
     return isinstance(step, StopEtcd) and step.node in foreign_nodes
 
 
-def describe_foreign_data(foreign_nodes: Sequence[str]) -> str:
+def describe_foreign_data(foreign_nodes: Sequence[str], position: RecoveryPosition) -> str:
+    change = f"The data on {', '.join(foreign_nodes)} was changed outside this recovery"
+    effect = "The abort leaves all data directories where they are, and starts etcd on no other node"
+    moved = [step.node for step in position.started if isinstance(step, SetDataAside)]
+    if not moved:
+        return f"{change}, for example by a manual restore. {effect}"
     return (
-        f"The data on {', '.join(foreign_nodes)} was changed outside this recovery, for example by a manual "
-        "restore. The abort leaves all data directories where they are, and starts etcd on no other node"
+        f"{change}. Either someone has restored it, or etcd has started on an empty directory and has none of the old "
+        f"keys. {effect}. Old data on {', '.join(moved)} remains in the directories whose names end in "
+        f"{aside_suffix(position.plan.recovery_id)}"
     )
 
 
@@ -81,6 +86,7 @@ def _has_quorum_elsewhere(data: DataState, expected: ExpectedCluster) -> bool:
 
 
 def _may_have_rejoined(node: str, position: RecoveryPosition) -> bool:
-    """Return whether the recovery has started a new member of the old cluster. An abort may have undone that step."""
-    has_started = any(isinstance(step, StartEtcd) and step.node == node for step in position.started)
-    return position.plan.expected is None and (has_started or position.progress.state is RecoveryState.ABORTING)
+    """Return whether the recovery has started a new member of the old cluster, even if an abort has stopped it again."""
+    plan, progress = position.plan, position.progress
+    start_ids = {step.id for step in plan.steps if isinstance(step, StartEtcd) and step.node == node}
+    return plan.expected is None and not start_ids.isdisjoint({*progress.started_steps, *progress.undone_steps})

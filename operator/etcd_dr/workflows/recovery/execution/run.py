@@ -575,7 +575,7 @@ class _RecoveryRun:
                 )
         if self._foreign_nodes:
             yield hint(
-                f"{describe_foreign_data(self._foreign_nodes)}. Check the members:",
+                f"{describe_foreign_data(self._foreign_nodes, self.execution.position)}. Check the members:",
                 ShellCommand("etcd-dr recover assess"),
             )
         if self._must_keep_source():
