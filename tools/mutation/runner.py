@@ -112,7 +112,11 @@ class MutantRunner:
                 continue
             # A test that also fails without the mutant proves nothing.
             function.__code__ = original_code
-            if _passes(test):
+            if not _passes(test):
+                continue
+            # Neither does a failure that cannot be repeated.
+            function.__code__ = mutated_code
+            if not _passes(test):
                 return Outcome.CAUGHT, test.item.nodeid
         return Outcome.SURVIVED, ""
 
