@@ -189,6 +189,8 @@ class TestSnapshots:
             snapshots = [decision.snapshot for decision in plan.kept]
 
             assert [snapshot.taken_at.day for snapshot in snapshots[:-1]] == kept_days
+        for decision in plan.kept[:-1]:
+            assert f"kept until 2026-02-0{decision.snapshot.taken_at.day - 1}" in str(decision.reasons)
 
 
 class TestDataOnly:

@@ -7,10 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.errors import StoreUnreachable
+from etcd_dr.domain.retention.policy import RetentionPolicy
+from etcd_dr.errors import SnapshotDamaged, StoreUnreachable
 from etcd_dr.ports.signatures import NO_SIGNATURES
 from etcd_dr.workflows.copies.outcome import CopyDestination
 from etcd_dr.workflows.copies.sync import StoreSync, sync_store
+from etcd_dr.workflows.snapshots.retention import apply_retention
 from etcd_dr.workflows.snapshots.sweep import sweep_uploads
 from etcd_dr.workflows.undo_folders import list_undo_folders
 from scenarios import memory_stores
@@ -116,6 +118,29 @@ def test_record_follows_the_snapshots(main: MemoryStore, run_id: str, days: int,
     main.prune(keep_last=keep_last)
 
     assert (run_id in run_ids(main)) is is_kept
+
+
+def prune_while_the_newest_snapshot_is_lost(store: MemoryStore) -> None:
+    catalog = store.catalog
+    store.objects.truncate(store.layout.data(catalog.newest.id), size_bytes=5)
+    apply_retention(store.archive, catalog, policy=RetentionPolicy(keep_last=2))
+
+
+def test_lost_newest_snapshot_keeps_the_record_even_if_no_snapshot_has_expired(main: MemoryStore, run_id: str) -> None:
+    save_after(main, days=6)
+    main.prune(keep_last=1)
+    save_after(main, days=2)
+
+    with pytest.raises(SnapshotDamaged):
+        prune_while_the_newest_snapshot_is_lost(main)
+
+    assert run_ids(main) == [run_id]
+
+
+def test_lost_newest_snapshot_is_no_error_if_nothing_has_expired(main: MemoryStore, run_id: str) -> None:
+    prune_while_the_newest_snapshot_is_lost(main)
+
+    assert run_ids(main) == [run_id]
 
 
 def test_pinned_earlier_snapshot_keeps_the_record(main: MemoryStore, run_id: str) -> None:

@@ -129,6 +129,8 @@ def test_live_addresses_supersede_those_of_the_snapshot(planning: PlanningHarnes
 
 
 def test_leftover_node_of_a_stacked_cluster_is_not_an_api_server(planning: PlanningHarness) -> None:
+    planning.node("cp3").writers = {}
+
     assert not plan_restore(planning, api_servers=()).kubernetes_gap
 
 

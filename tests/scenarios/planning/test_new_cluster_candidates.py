@@ -19,6 +19,7 @@ from etcd_dr.domain.recovery.planning.etcd_versions import VersionCompatibility
 from etcd_dr.domain.recovery.planning.new_cluster_candidates import build_new_cluster_candidates
 from etcd_dr.domain.recovery.planning.past_failures import PastRecovery
 from etcd_dr.domain.recovery.planning.situation import RecoverySituation
+from etcd_dr.domain.snapshots.selection import parse_selector
 from scenarios.planning.situations import observe_situation, with_assessment, with_member
 
 REBUILD_FLAGS = ("--method rebuild --member cp1",)
@@ -88,6 +89,20 @@ def test_survivor_is_compared_with_every_restore_point_that_the_user_can_choose(
 
     assert candidates.restore.ambiguity is not None
     assert candidates.is_survivor_newer is is_survivor_newer
+
+
+def test_latest_compares_the_survivor_with_its_snapshot_and_offers_no_change_log(planning: PlanningHarness) -> None:
+    verified = planning.save_snapshot(hours_ago=3, revision=900, entries=1000)
+    planning.record_changes(verified, first_revision=901, last_revision=1010, minutes_ago=90)
+    planning.save_snapshot(hours_ago=2, revision=1001, entries=1101, state="unverified")
+    planning.save_snapshot(hours_ago=1, revision=50, entries=60)
+    planning.wipe("cp1", "cp2")
+    situation = observe_situation(planning, PlanOptions(selector=parse_selector("latest")))
+
+    candidates = build_new_cluster_candidates(replace(situation, log=planning.observe().gathered.log.value))
+
+    assert [point.revision for point in candidates.restore.ambiguity.alternatives] == [900, 50]
+    assert not candidates.is_survivor_newer
 
 
 def test_snapshot_of_another_cluster_is_never_newer_than_the_survivor(planning: PlanningHarness) -> None:

@@ -56,3 +56,9 @@ def test_member_that_is_declared_lost_is_not_replaced_on_the_uncertain_node(plan
     planning.declare_lost("cp3")
 
     assert ADVICE in planning.assess().candidate(RecoveryMethod.REPLACE).obstacle
+
+
+def test_repair_needs_only_the_etcd_api(planning: PlanningHarness) -> None:
+    planning.cluster.raise_alarm("cp1", "NOSPACE")
+
+    assert planning.assess().recommended.method is RecoveryMethod.REPAIR

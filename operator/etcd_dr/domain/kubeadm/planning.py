@@ -107,8 +107,6 @@ class KubeadmPlanning(PlanningRules):
 
 
 def _with_join_effects(candidate: Candidate, assessment: Assessment) -> Candidate:
-    if candidate.method is not RecoveryMethod.REPLACE:
-        return candidate
     joins = {m.node: NodeEffect(node=m.node, effect=JOIN_EFFECT) for m in assessment.members if m.is_blank}
     effects = tuple(joins.get(effect.node, effect) for effect in candidate.effects)
     return candidate.model_copy(update={"effects": effects})

@@ -110,3 +110,12 @@ def test_discarding_a_work_directory_keeps_only_the_journal(
     directories.discard(RECOVERY_ID)
 
     assert [path.name for path in sorted((tmp_path / "recoveries").rglob("*"))] == remaining
+
+
+def test_counts_the_blocks_of_a_hard_linked_file_once(workspace: Workspace) -> None:
+    directory = workspace.directory / "data"
+    directory.mkdir()
+    (directory / "db").write_bytes(b"x" * 10_000)
+    (directory / "link").hardlink_to(directory / "db")
+
+    assert workspace.allocated_bytes(directory) == 512 * (directory / "db").stat().st_blocks

@@ -55,10 +55,18 @@ def test_reports_an_assumed_time_zone() -> None:
     assert not selection.is_warning
 
 
+def test_assumed_time_zone_is_no_warning_for_a_snapshot_either() -> None:
+    selection = select_restore_point(CATALOG, ChangeLog(()), parse_time_selector("2026-08-20 12:00"))
+
+    assert "assuming UTC" in selection.note
+    assert not selection.is_warning
+
+
 def test_end_of_the_log_can_be_selected_on_a_machine_with_a_slow_clock() -> None:
     selection = select_restore_point(CATALOG, LOG, AtTime(minute(70)), now=minute(0))
 
     assert selection.is_exact
+    assert selection.is_warning
     assert selection.restore_point.segments == (SECOND_RECORDING,)
 
 

@@ -364,6 +364,13 @@ class TestNewWrites:
 
         assert len(reported) == is_reported
 
+    @pytest.mark.parametrize("source", ["cp1", "cp4"])
+    def test_no_write_is_new_if_neither_the_plan_nor_its_source_has_a_revision(self, source):
+        planned = facts(MAY_RETURN, *(member_fact(name, DOWN, revision=None) for name in NAMES))
+        plan = new_cluster_plan(planned, source=step(steps.FetchSurvivor, member=source))
+
+        assert changes(plan, with_member(planned, "cp2", revision=150)) == []
+
     def test_a_rebuild_keeps_the_writes_of_its_source_until_it_is_fetched(self):
         plan = new_cluster_plan(STOPPED, source=step(steps.FetchSurvivor, member="cp2"))
         current = with_member(STOPPED, "cp2", revision=150)
@@ -487,6 +494,9 @@ class TestPlansThatKeepTheCluster:
 
         assert changes(make_plan(ONE_DAMAGED), current, after=after) == ["the cluster has lost quorum"] * is_reported
 
+    def test_the_replaced_member_may_get_worse(self):
+        assert changes(replacement_plan(facts(HELD, ANSWERS, ANSWERS, DOWN)), ONE_DAMAGED) == []
+
     @pytest.mark.parametrize(("after", "is_reported"), [("stop-etcd-cp3", True), ("set-data-aside-cp3", False)])
     def test_a_new_member_matters_only_before_a_replacement(self, after, is_reported):
         current = facts(HELD, ANSWERS, ANSWERS, DAMAGED, ANSWERS)
@@ -550,3 +560,15 @@ class TestUnknowns:
         current = facts(CANNOT_TELL, DOWN, DOWN, UNKNOWN)
 
         assert unknowns(new_cluster_plan(STOPPED), current) == ["node cp3 cannot be inspected"]
+
+
+@pytest.mark.parametrize(
+    ("plan", "after", "nodes"),
+    [
+        (new_cluster_plan(STOPPED), "set-data-aside-cp2", NAMES),
+        (new_cluster_plan(STOPPED), "set-data-aside-cp3", ()),
+        (replacement_plan(ONE_DAMAGED), "stop-etcd-cp3", ()),
+    ],
+)
+def test_a_resume_repeats_the_stops_while_the_old_cluster_has_data(plan, after, nodes):
+    assert tuple(stop.node for stop in position_of(plan, after=after).stops_to_repeat) == nodes

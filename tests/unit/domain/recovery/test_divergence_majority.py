@@ -83,3 +83,11 @@ def test_large_database_is_hashed_after_a_snapshot_fails_its_consistency_check(r
     request = plan_hash_request(ClusterView.of(large), newest)
 
     assert (request is not None) is (result is VerificationResult.FAILED)
+
+
+def test_a_member_that_is_known_to_be_correct_outranks_the_majority() -> None:
+    hashes = (member_hash("m1", 7), member_hash("m2", 8), member_hash("m3", 8))
+
+    divergence = detect_divergence(ClusterView.of(healthy(3)), hashes, correct_ids={member_id("m1")})
+
+    assert set(divergence.outliers) == {member_id("m2"), member_id("m3")}

@@ -19,11 +19,12 @@ from etcd_dr.domain.recovery.planning.source_choice import (
     end_of_log,
     format_restore_point_flags,
     recent_segment_interval,
+    restores_end_of_log,
     select_log_restore_point,
     snapshot_source,
 )
-from etcd_dr.domain.snapshots.manifest import StoredHashKv
-from etcd_dr.domain.snapshots.selection import AtRevision, Selector
+from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL, StoredHashKv
+from etcd_dr.domain.snapshots.selection import AtRevision, AtTime, Selector, parse_selector
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from fakes.catalog import catalog_of, snapshot, utc_time, with_manifest
 
@@ -171,3 +172,34 @@ def test_replay_changes_the_expected_revision_size_and_hash() -> None:
 
     assert (unchanged.revision, unchanged.plain_size_bytes, unchanged.hash_kv) == (100, 4096, database.hash_kv)
     assert (replayed.revision, replayed.plain_size_bytes, replayed.hash_kv) == (110, 4596, None)
+
+
+SERVING = Assessment("prod", at(90), "kubeadm", 0x9E2FA4CF38D7116F, members=(), quorum=QuorumStatus.HELD, reason="")
+
+
+def test_rollback_of_an_intact_cluster_does_not_use_the_end_of_the_log() -> None:
+    assert not restores_end_of_log(SERVING, catalog_of(BASE), PlanOptions())
+    assert restores_end_of_log(replace(SERVING, cluster_id=0xDD), catalog_of(BASE), PlanOptions())
+
+
+def test_latest_skips_a_safety_snapshot_even_with_a_log() -> None:
+    safety = with_manifest(snapshot(at(30), revision=105, state="verified"), labels={SAFETY_LABEL: "true"})
+    log = ChangeLog.of([segment(revisions=(101, 110), seconds=(0, 60))])
+    options = PlanOptions(selector=parse_selector("latest"))
+
+    selection = select_log_restore_point(SERVING, catalog_of(BASE, safety), log, options)
+
+    assert selection.restore_point == RestorePoint.of(BASE)
+
+
+@pytest.mark.parametrize(("revision", "needs_id"), [(100, True), (101, False)])
+def test_time_that_selects_only_a_safety_snapshot_needs_its_id(revision: int, needs_id: bool) -> None:
+    safety = with_manifest(BASE, labels={SAFETY_LABEL: "true"})
+    catalog = catalog_of(snapshot(at(-60), revision=90), safety)
+    result = LogReadResult(RestorePointSelection(RestorePoint.of(safety)), log_point(revision=revision))
+
+    choice = choose_snapshot(
+        catalog, known_cluster_ids=(), options=PlanOptions(selector=AtTime(at(10))), log_result=result
+    )
+
+    assert choice.preconditions.required_flags == (f"--snapshot {safety.id}",) * needs_id

@@ -5,14 +5,17 @@ from __future__ import annotations
 import pytest
 
 from builders.planning import ALL_MEMBERS, PlanningHarness
-from etcd_dr.domain.kubeadm.planning import JOIN_EFFECT
+from etcd_dr.domain.kubeadm.planning import JOIN_EFFECT, KubeadmNewCluster
 from etcd_dr.domain.kubeadm.steps import CheckMachines, JoinControlPlane
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.method_order import method_for_new_machines
+from etcd_dr.domain.snapshots.file_coverage import IDENTITY_FILES
 from etcd_dr.domain.snapshots.selection import parse_selector
 from etcd_dr.errors import UsageError
+from fakes.catalog import control_plane_files_facts
+from scenarios.planning.situations import observe_situation, with_newest_manifest
 
 
 def replace_machines(*lost: str) -> PlanningHarness:
@@ -76,6 +79,13 @@ def test_states_what_stops_working_if_the_keys_are_not_stored() -> None:
     chosen = replace_machines(*ALL_MEMBERS).plan().chosen
 
     assert "existing kubeconfigs stop working" in chosen.model_dump_json()
+
+
+def test_does_not_warn_if_the_keys_are_stored() -> None:
+    files = control_plane_files_facts(*(f"cp1/etc/kubernetes/pki/{name}" for name in IDENTITY_FILES))
+    situation = with_newest_manifest(observe_situation(replace_machines(*ALL_MEMBERS)), control_plane_files=files)
+
+    assert KubeadmNewCluster().restore_warnings(situation, situation.snapshots[-1]) == ()
 
 
 def test_a_new_machine_with_data_blocks_every_method() -> None:

@@ -10,14 +10,15 @@ import pytest
 from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, PlanOptions
 from etcd_dr.domain.recovery.planning.source_choice import SnapshotChoice, choose_snapshot, snapshot_source
 from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus
+from etcd_dr.domain.snapshots.ancestry import Ancestry, Fork, ForkCause
 from etcd_dr.domain.snapshots.catalog import Catalog, StoreCatalog, VanishedSnapshot
 from etcd_dr.domain.snapshots.hidden import HiddenSnapshot
-from etcd_dr.domain.snapshots.manifest import ExternalBackupLocation, SourceFacts, TopologyMember
+from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL, ExternalBackupLocation, SourceFacts, TopologyMember
 from etcd_dr.domain.snapshots.mass_deletion import PINNED_BY
 from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin
-from etcd_dr.domain.snapshots.selection import Selector, parse_selector
+from etcd_dr.domain.snapshots.selection import AtTime, Selector, parse_selector, parse_time_selector
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.errors import Failure
+from etcd_dr.errors import Failure, SnapshotNotFound
 from fakes.catalog import catalog_of, signed, snapshot, with_manifest
 
 CLUSTER_ID = 0x9E2FA4CF38D7116F
@@ -169,3 +170,45 @@ def test_source_records_the_signer_only_if_the_signer_is_trusted() -> None:
 def test_source_expects_a_trailing_checksum_only_if_the_manifest_records_it() -> None:
     assert snapshot_source(with_manifest(OLDER, trailer_digest=OLDER.manifest.plain_digest)).has_trailer
     assert not snapshot_source(OLDER).has_trailer
+
+
+@pytest.mark.parametrize(("selector", "is_newest"), [("latest", True), ("latest-verified", False)])
+def test_latest_skips_a_safety_snapshot(selector: str, is_newest: bool) -> None:
+    unverified = snapshot("2026-08-20 03:00", state="unverified")
+    safety = with_manifest(snapshot("2026-08-20 04:00"), labels={SAFETY_LABEL: "true"})
+
+    choice = choose(catalog_of(OLDER, unverified, safety), parse_selector(selector))
+
+    assert choice.snapshot == (unverified if is_newest else OLDER)
+
+
+def test_latest_needs_a_snapshot() -> None:
+    with pytest.raises(SnapshotNotFound):
+        choose(catalog_of(), parse_selector("latest"))
+
+
+@pytest.mark.parametrize("selector", [None, parse_selector("latest")])
+def test_a_missing_newer_snapshot_is_a_warning(selector: Selector | None) -> None:
+    catalog = replace(catalog_of(OLDER), vanished=(VanishedSnapshot(str(NEWER.id), "newest.json"),))
+
+    choice = choose(catalog, selector)
+
+    assert choice.selection_warnings == choice.reasons
+    assert f"{NEWER.id} is missing" in choice.reasons[0]
+    assert choose(catalog_of(OLDER), selector).selection_warnings == ()
+
+
+def test_an_assumed_time_zone_is_no_warning() -> None:
+    choice = choose(catalog_of(OLDER), parse_time_selector("2026-08-20 02:00"))
+
+    assert "assuming UTC" in choice.reasons[1]
+    assert choice.selection_warnings == ()
+
+
+def test_a_time_may_select_a_snapshot_of_another_history() -> None:
+    fork = Fork(cause=ForkCause.RESTORE, after=str(OLDER.id))
+    restored = with_manifest(NEWER, ancestry=Ancestry(history=str(NEWER.id), fork=fork))
+
+    choice = choose(catalog_of(OLDER, restored), AtTime(OLDER.taken_at))
+
+    assert (choice.snapshot, choice.preconditions) == (OLDER, NO_PRECONDITIONS)

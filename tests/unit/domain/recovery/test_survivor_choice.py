@@ -153,3 +153,9 @@ def test_advises_stopping_an_unresponsive_member_whose_data_is_on_disk(planning:
     [note] = unreadable_member_notes(choose_survivor(planning.observe().assessment, PlanOptions()))
 
     assert "Stop etcd on cp2" in note
+
+
+def test_damaged_member_with_a_readable_database_is_not_reported_as_unreadable() -> None:
+    damaged = replace(member("cp2", verdict=MemberVerdict.DAMAGED), can_be_source=False)
+
+    assert choose(member("cp1"), damaged).unreadable_members == ()

@@ -10,9 +10,11 @@ from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.snapshots.ancestry import Ancestry, Fork, ForkCause, Relation
 from etcd_dr.domain.snapshots.descent import DescentEvidence, decide_ancestry, first_ancestry, follow_history
 from etcd_dr.domain.snapshots.history_tree import HistoryBranch
-from etcd_dr.domain.snapshots.manifest import TopologyMember
+from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL, TopologyMember
+from etcd_dr.domain.snapshots.recovery_facts import RecordedRecovery, RecoveryEnd
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.timeline import build_timeline
+from etcd_dr.domain.snapshots.tree_reader import read_tree
 from fakes.catalog import snapshot, with_manifest
 
 PARENT = snapshot("2026-08-17", revision=900, entries=1000)
@@ -116,3 +118,47 @@ def test_matching_records_show_which_lost_history_has_returned(returned: int) ->
     ancestry = follow_history(snapshot("2026-08-20", revision=950, entries=1100), head, compare)
 
     assert ancestry.parent == str(lost[returned].id)
+
+
+OLD_ID = PARENT.summary.cluster_id
+UNFINISHED = RecoveryEnd.UNFINISHED
+
+
+def restored(cluster_id: str | None, *, entries: int = 10) -> Snapshot:
+    return snapshot("2026-08-19", revision=1_000_900, entries=entries, cluster_id=cluster_id)
+
+
+def is_attributed(new: Snapshot, end: RecoveryEnd, cluster_id: str, *stored: Snapshot) -> bool:
+    """Return whether the snapshot is recorded as the first of the cluster that a recovery has created."""
+    tree = read_tree([PARENT, *stored], [RecordedRecovery("r1", end, PARENT.taken_at, cluster_id=cluster_id)])
+    fork = decide_ancestry(new, tree, lambda _: DescentEvidence(), by_recovery=False).fork
+    return fork is not None and fork.recovery == "r1" and fork.after == str(tree.current().tip.id)
+
+
+@pytest.mark.parametrize(
+    ("new", "end", "cluster_id", "expected"),
+    [
+        pytest.param(restored("c2"), RecoveryEnd.FINISHED, "c2", True, id="planned ID"),
+        pytest.param(restored("c2"), RecoveryEnd.ABORTED, "c2", False, id="aborted"),
+        pytest.param(restored("dd"), UNFINISHED, "c2", False, id="another ID"),
+        pytest.param(restored(OLD_ID), UNFINISHED, OLD_ID, False, id="the old cluster's ID"),
+        pytest.param(restored(None), UNFINISHED, "c2", True, id="hidden ID"),
+        pytest.param(restored(None), RecoveryEnd.FINISHED, "", False, id="hidden ID after the recovery"),
+        pytest.param(restored("dd", entries=2_000_000), UNFINISHED, "", False, id="not restored"),
+        pytest.param(
+            with_manifest(restored("c2"), labels={SAFETY_LABEL: "true"}), UNFINISHED, "c2", False, id="safety snapshot"
+        ),
+    ],
+)
+def test_recognizes_the_cluster_that_a_recovery_has_created(
+    new: Snapshot, end: RecoveryEnd, cluster_id: str, expected: bool
+) -> None:
+    assert is_attributed(new, end, cluster_id) is expected
+
+
+@pytest.mark.parametrize(("earlier_recovery", "expected"), [("r1", False), ("r0", True)])
+def test_a_recovery_starts_only_one_history(earlier_recovery: str, expected: bool) -> None:
+    fork = Fork(cause=ForkCause.RESTORE, after=str(PARENT.id), recovery=earlier_recovery)
+    first = with_manifest(CHILD, ancestry=Ancestry(history=str(CHILD.id), fork=fork))
+
+    assert is_attributed(restored("c2"), UNFINISHED, "c2", first) is expected

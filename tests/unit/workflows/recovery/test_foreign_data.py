@@ -54,6 +54,7 @@ def find(position, control_plane):
     [
         (OLD_DATA, False),
         (NEW_DATA, False),
+        (replace(NEW_DATA, revision=None), False),
         (OTHER_DATA, True),
         (replace(OTHER_DATA, revision=2), True),
         (replace(OTHER_DATA, revision=None), True),
