@@ -324,6 +324,10 @@ class JoinControlPlane(MemberStep):
     undo: str = "remove the member and the Node, move the member's data aside, and make the machine blank again"
     peer_urls: tuple[str, ...]
 
+    @property
+    def joining_peer_urls(self) -> tuple[str, ...]:
+        return self.peer_urls
+
 
 KubeadmStep = (
     RenewCertificates

@@ -124,6 +124,11 @@ class PlanStep(BaseModel):
         return ""
 
     @property
+    def joining_peer_urls(self) -> tuple[str, ...]:
+        """The peer URLs of the member that the step adds to the cluster that the plan has created."""
+        return ()
+
+    @property
     def moves(self) -> dict[str, str]:
         """The node of each machine whose address the step changes, by its previous address."""
         return {}

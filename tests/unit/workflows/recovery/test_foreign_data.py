@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from builders.plan_position import NAMES, facts, new_cluster_plan, position_of, replacement_plan, step, url
+from etcd_dr.domain.kubeadm.steps import JoinControlPlane
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
@@ -103,6 +104,16 @@ def test_the_new_cluster_is_foreign_if_added_members_have_quorum(control_plane, 
     cp3.peer_urls_by_member_id = {number: (url(f"cp{number}"),) for number in range(1, 4 + added)}
 
     assert find(position_of(RESTORE, after="start-etcd-cp3"), control_plane) == ["cp3"] * is_foreign
+
+
+def test_the_members_that_the_plan_has_joined_are_not_foreign(control_plane, cp3):
+    plan = new_cluster_plan(RESTORE.facts, nodes=["cp3"])
+    joins = [step(JoinControlPlane, name, peer_urls=(url(name),)) for name in ("cp1", "cp2")]
+    plan = plan.model_copy(update={"steps": (*plan.steps, *joins)})
+    cp3.data = NEW_DATA
+    cp3.peer_urls_by_member_id = {number: (url(name),) for number, name in enumerate(NAMES, start=1)}
+
+    assert find(position_of(plan, during="kubeadm-join-cp2"), control_plane) == []
 
 
 @pytest.mark.parametrize(

@@ -5,14 +5,14 @@ A manual restore and a second recovery both leave such data. Its cluster is usua
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import format_etcd_id, quorum_size
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
-from etcd_dr.domain.recovery.plan import ExpectedCluster, aside_suffix
+from etcd_dr.domain.recovery.plan import aside_suffix
 from etcd_dr.domain.recovery.steps import FenceWriters, PlaceData, PlanStep, SetDataAside, StartEtcd, StopEtcd
 from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
 from etcd_dr.errors import NodeError
@@ -69,7 +69,9 @@ def _is_foreign(data: DataState, node: str, position: RecoveryPosition) -> bool:
         return False
     cluster_id = format_etcd_id(data.cluster_id)
     if plan.expected is not None and cluster_id == plan.expected.cluster_id:
-        return _has_quorum_elsewhere(data, plan.expected)
+        own_urls = {url for member in plan.expected.members for url in member.peer_urls}
+        own_urls |= {url for step in plan.steps for url in step.joining_peer_urls}
+        return _has_quorum_elsewhere(data, own_urls)
     planned = next((member.data for member in plan.facts.members if member.node == node), "empty")
     if cluster_id not in (planned, plan.facts.cluster_id):
         return plan.facts.cluster_id is not None or planned not in ("unknown", "unseen")
@@ -78,11 +80,10 @@ def _is_foreign(data: DataState, node: str, position: RecoveryPosition) -> bool:
     return is_old_data_aside and not _may_have_rejoined(node, position)
 
 
-def _has_quorum_elsewhere(data: DataState, expected: ExpectedCluster) -> bool:
-    """Return whether so many members were added to the new cluster that it would outlive an abort."""
-    planned_urls = {url for member in expected.members for url in member.peer_urls}
+def _has_quorum_elsewhere(data: DataState, own_urls: Set[str]) -> bool:
+    """Return whether someone else has added so many members to the new cluster that it would outlive an abort."""
     members = list(data.peek.peer_urls.values()) if data.peek is not None else []
-    return sum(planned_urls.isdisjoint(urls) for urls in members) >= quorum_size(len(members))
+    return sum(own_urls.isdisjoint(urls) for urls in members) >= quorum_size(len(members))
 
 
 def _may_have_rejoined(node: str, position: RecoveryPosition) -> bool:
