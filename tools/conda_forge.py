@@ -14,11 +14,16 @@ from .process import run
 _CACHE_LOCK = threading.Lock()
 
 
+def create_environment(packages: Sequence[str], prefix: Path) -> None:
+    with _CACHE_LOCK:
+        run("micromamba", "create", "--yes", "--prefix", prefix, "--override-channels", "-c", "conda-forge", *packages)
+
+
 def download(packages: Sequence[str], directory: Path, *, programs: Sequence[str]) -> None:
     """Put these programs of the packages in `directory`."""
-    with _CACHE_LOCK, tempfile.TemporaryDirectory(dir=directory) as scratch:
+    with tempfile.TemporaryDirectory(dir=directory) as scratch:
         prefix = Path(scratch) / "conda"
-        run("micromamba", "create", "--yes", "--prefix", prefix, "--override-channels", "-c", "conda-forge", *packages)
+        create_environment(packages, prefix)
         for program in programs:
             # The installed file is a hard link into micromamba's cache, so it must not be moved or changed.
             shutil.copy(prefix / "bin" / program, directory)

@@ -23,6 +23,7 @@ from . import (
     kubeadm,
     kubeadm_releases,
     kubernetes_schemas,
+    patroni,
 )
 from .install_directory import InstallDirectory
 from .kubernetes_programs import COREDNS_VERSION
@@ -144,6 +145,9 @@ def _other_programs() -> list[Requirement]:
             "Install age, zstd, BusyBox, ShellCheck, sshd, Prometheus and Alertmanager with your package manager.",
         ),
         Requirement("chromium", _has_chromium, {"Debian": chromium_bundle.fetch}, "Add chromium to PATH."),
+        Requirement(
+            "patroni", _has_stamps(patroni.NAME), {"conda-forge and PyPI": patroni.fetch}, "Install micromamba."
+        ),
     ]
 
 
