@@ -71,6 +71,7 @@ nav:
           - how-to/restore-to-a-point-in-time.md
           - how-to/restore-objects.md
           - how-to/restore-keys.md
+          - how-to/protect-other-clients.md
           - how-to/resume-a-recovery.md
           - how-to/resolve-environment-differences.md
           - how-to/restore-to-new-machines.md

@@ -14,6 +14,8 @@ from enum import StrEnum
 from etcd_dr.documents.key_restore import KeyOutcome
 from etcd_dr.documents.kit import CheckResult
 from etcd_dr.documents.readiness import ReasonWeight
+from etcd_dr.domain.clients.impact import LaterChange
+from etcd_dr.domain.clients.leases import LeaseState
 from etcd_dr.domain.database import DamageSeverity
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.report import MemberRole
@@ -377,7 +379,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
             "`given_up` describes the discarded later writes with "
             "`since`, `until`, `revisions`, `summed_up` (Events and Leases), `notes`, `more_kinds` and `kinds`. "
             "Each entry of `kinds` has `kind`, `namespace`, `gone_again`, `as_before` and `comes_back`. "
-            "For Kubernetes data, the plan also has `workloads`, as in `restore --dry-run`"
+            "A restore's plan can also have `workloads` and `clients`, as in `restore --dry-run`"
         ),
         "statements": (
             "the member states that you declared. If you trusted unsigned snapshots, the plan also lists their IDs "
@@ -393,6 +395,17 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "workloads.edits.etcd_prefix": "empty unless several Kubernetes clusters share this etcd",
         "workloads.effects.is_prevented": "whether the edits prevent the effect",
         "workloads.effects.code": EffectCode,
+        "clients": "the keys outside Kubernetes; null unless the restore affects any",
+        "clients.compared_with": "the newer state; empty if none was readable",
+        "clients.is_examined": "false if not even the restore point could be read",
+        "clients.leased": "the keys with a lease, grouped by state and prefix",
+        "clients.leased.state": LeaseState,
+        "clients.leased.follows_newer_state": "whether etcd-dr changes the restored data to match the newer state",
+        "clients.leased.is_data": "whether the leases are longer than an hour, so that the keys are restored as data",
+        "clients.is_final": "whether the newer state is small and current, so that newer holders can keep their keys",
+        "clients.leased.names": "the first few keys, without the prefix",
+        "clients.changed": "the other keys that have changed since the restore point",
+        "clients.changed.state": LaterChange,
     },
     "recover run": {
         "state": (
@@ -413,6 +426,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         ),
         "report": "the report that is stored with the journal; if it has `ended_at`, it describes a past state",
         "report.workloads": "as in `restore --dry-run`; null after an abort",
+        "report.clients": "as in `restore --dry-run`; null after an abort",
         "report.advice": "general advice, which the screen omits",
         "report.still_out": "members that the finished recovery did not restore",
         "report.real_loss_revisions": (

@@ -35,7 +35,8 @@ from tools import envtest
 
 _MAIN = "from etcd_dr.cli import main; main()"
 _WITHOUT_COMPARISON = (
-    "from etcd_dr.workflows.recovery import checked_plan; checked_plan.needs_preview = lambda *_: False"
+    "from etcd_dr.workflows.recovery.checks import checked_plan; "
+    "checked_plan.preview_workloads = lambda plan, *_, **__: plan"
 )
 Record = tuple[bytes, bytes | None]
 

@@ -242,6 +242,9 @@ class HealthCheckBuilder:
     def set_flag(self, name: str, flag: str) -> None:
         self._update_http(name, command_line=ProbeResult(("etcd", flag, f"--name={name}")))
 
+    def set_v2_paths(self, name: str, *paths: str) -> None:
+        self._update_http(name, v2_paths=ProbeResult(paths))
+
     def fail_readyz(self, name: str, *, check: str) -> None:
         self._update_http(name, ready=ProbeResult(HttpChecks(is_passed=False, failed=(check,))))
 

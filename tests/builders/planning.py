@@ -20,7 +20,7 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
 from etcd_dr.domain.members.observation import Certificate, CertificateRole, ClockReading, ProbeResult
 from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
-from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.nodes.etcd import DataState, SettingsBySource
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.assessment import UserDeclaration
@@ -79,6 +79,7 @@ class DataChanges(TypedDict, total=False):
     forks: tuple[tuple[int, str], ...]
     oldest_record: int
     wal_revision: int
+    v2_keys: tuple[str, ...]
 
 
 class LaunchChanges(TypedDict, total=False):
@@ -94,6 +95,7 @@ class LaunchChanges(TypedDict, total=False):
     problem: str
     server: DistributionServer
     settings: Mapping[str, str]
+    settings_by_source: SettingsBySource
 
 
 def member_id(name: str) -> str:
@@ -491,7 +493,7 @@ class PlanningHarness(FakeEnvironment):
 
     def _node_calls(self) -> list[list[str]]:
         """Return the calls that each node has received, except for reads of etcd's files."""
-        reads = ("read_records", "read_wal_position", "read_database")
+        reads = ("read_records", "read_wal_position", "read_v2_keys", "read_database")
         return [[call for call in node.calls if call not in reads] for node in self.plane.nodes]
 
     def _stored_objects(self) -> dict[str, bytes]:

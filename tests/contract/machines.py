@@ -37,6 +37,7 @@ class RecoveryNode:
         self.read_database = partial(node.read_database, deadline=TIMEOUT_SECONDS)
         self.read_file = partial(node.read_file, deadline=TIMEOUT_SECONDS)
         self.read_records = partial(node.read_records, deadline=TIMEOUT_SECONDS)
+        self.read_v2_keys = partial(node.read_v2_keys, deadline=TIMEOUT_SECONDS)
         self.read_wal_position = partial(node.read_wal_position, deadline=TIMEOUT_SECONDS)
 
         recovery = {"recovery_id": self.id, "deadline": TIMEOUT_SECONDS}

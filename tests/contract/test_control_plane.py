@@ -192,12 +192,15 @@ class DataContract:
         assert node.read_records([1]) == {}
         assert wal.last_index >= max(peek.consistent_index, wal.commit_index)
         assert (wal.pending_writes, wal.problem) == (0, "")
+        assert not node.read_v2_keys()
 
         machine.wipe()
         with pytest.raises(NodeFault):
             node.read_records([peek.revision])
         with pytest.raises(NodeFault):
             node.read_wal_position(applied_index=0)
+        with pytest.raises(NodeFault):
+            node.read_v2_keys()
 
     def test_existing_data_must_be_set_aside_and_can_be_reverted(self, machine: Machine, node: RecoveryNode) -> None:
         """A recovery can be aborted at any step, so reverting also works after incomplete data was rejected."""

@@ -79,6 +79,7 @@ class MemberProbeContract:
         assert result.clock.value.min_skew_seconds < 1
         assert result.certificate.value.role is CertificateRole.SERVER
         assert result.command_line.value[0].endswith("etcd")
+        assert result.v2_paths.failure_code == "http.404"
         assert any(argument.startswith("--name") for argument in result.command_line.value)
 
     def test_reads_peer_and_local_certificates_and_skips_plain_http(self, etcd: ProbedCluster) -> None:

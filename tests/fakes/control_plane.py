@@ -66,6 +66,7 @@ class FakeData:
     oldest_record: int = 2
     """The revision of the oldest record that compaction has left."""
     written_at: datetime | None = None
+    v2_keys: tuple[str, ...] = ()
     wal_revision: int | None = None
     """The revision that the member reaches after it has applied its WAL. Defaults to the revision."""
 
@@ -293,6 +294,9 @@ class FakeNode:
             return WalPosition(last_index, last_term=1, commit_index=last_index, pending_writes=pending)
 
         return self._call("read_wal_position", deadline, read)
+
+    def read_v2_keys(self, *, deadline: float) -> Collection[str]:
+        return self._call("read_v2_keys", deadline, lambda: self._existing().v2_keys)
 
     def set_data_aside(self, *, recovery_id: str, deadline: float) -> str | None:
         def set_aside() -> str | None:

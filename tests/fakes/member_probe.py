@@ -28,6 +28,7 @@ from etcd_dr.domain.members.observation import (
     MemberMetrics,
     ProbeResult,
 )
+from etcd_dr.domain.members.v2_keys import top_level_paths
 from etcd_dr.errors import EtcdError, Failure
 from fakes.clock import START_TIME
 from fakes.etcd import FakeCluster, FakeMember
@@ -38,7 +39,7 @@ _NOT_FOUND = Failure("http.404", "the request returned HTTP 404")
 class FakeMemberProbe:
     """Implements ports.etcd.MemberProbe over a FakeCluster. Tests can change all public attributes.
 
-    `clock_offsets`, `flags` and `metrics` are keyed by member name, and `certificates` by URL. The default certificate
+    `clock_offsets`, `flags`, `metrics` and `v2_keys` are keyed by member name, and `certificates` by URL. The default certificate
     is valid for a year from `now`. `calls` records the method and the URL of each request.
     """
 
@@ -49,6 +50,7 @@ class FakeMemberProbe:
         self.clock_offsets: dict[str, float] = {}
         self.metrics: dict[str, MemberMetrics] = {}
         self.flags: dict[str, tuple[str, ...]] = {}
+        self.v2_keys: dict[str, tuple[str, ...]] = {}
         self.certificates: dict[str, Certificate] = {}
         self.client_certificates: ProbeResult[tuple[Certificate, ...]] = ProbeResult(
             (
@@ -71,6 +73,17 @@ class FakeMemberProbe:
             failed: ProbeResult[Any] = ProbeResult.failed(failure)
             return HttpProbe(certificate if failure.code == "etcd.tls" else failed, *[failed] * 6)
         return self._probe_member(self._cluster.reach(self._endpoint(url), deadline), certificate)
+
+    def v2_paths(self, url: str, *, deadline: float) -> ProbeResult[tuple[str, ...]]:
+        self._record_call("v2_paths", url)
+        if (failure := self._failure(url, deadline)) is not None:
+            return ProbeResult.failed(failure)
+        return self._v2_paths(self._cluster.reach(self._endpoint(url), deadline))
+
+    def _v2_paths(self, member: FakeMember) -> ProbeResult[tuple[str, ...]]:
+        if member.name not in self.v2_keys:
+            return ProbeResult.failed(_NOT_FOUND)
+        return ProbeResult(top_level_paths(self.v2_keys[member.name]))
 
     def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> ProbeResult[Certificate]:
         self._record_call("certificate", url)
@@ -105,6 +118,7 @@ class FakeMemberProbe:
             if has_checks
             else ProbeResult.failed(_NOT_FOUND),
             command_line=ProbeResult(("/usr/bin/etcd", f"--name={member.name}", *self.flags.get(member.name, ()))),
+            v2_paths=self._v2_paths(member),
         )
 
     def _metrics(self, member: FakeMember, has_leader: bool) -> MemberMetrics:

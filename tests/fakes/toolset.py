@@ -10,7 +10,7 @@ from etcd_dr.domain.snapshots.keys import NO_KEYS, AvailableKeys
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context, Pause
-from etcd_dr.ports.etcd import EtcdConnector, EtcdLogin
+from etcd_dr.ports.etcd import EtcdConnector, EtcdLogin, MemberProbe
 from etcd_dr.ports.files import FileSink, ScratchDirectories, ScratchSpace
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.ports.programs import MemberHost, Restorer
@@ -19,6 +19,8 @@ from etcd_dr.workflows.control_plane_files import ControlPlaneFileRequest
 from etcd_dr.workflows.snapshots.attempt import MemberGuard
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from fakes.context import fake_context
+from fakes.etcd import FakeCluster
+from fakes.member_probe import FakeMemberProbe
 
 _UNSET: Any = None
 _LAYOUT = ClusterLayout(prefix="backups", cluster="prod")
@@ -26,7 +28,10 @@ _LAYOUT = ClusterLayout(prefix="backups", cluster="prod")
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class FakeToolset:
-    """Dependencies for any workflow. An omitted dependency is None, so a workflow that uses it fails."""
+    """Dependencies for any workflow. An omitted dependency is None, so a workflow that uses it fails.
+
+    The default `member_probe` reaches no member.
+    """
 
     context: Context = field(default_factory=fake_context)
     pause: Pause = _UNSET
@@ -35,6 +40,7 @@ class FakeToolset:
     encoder: Encoder = _UNSET
     decoder: Decoder = _UNSET
     connector: EtcdConnector = _UNSET
+    member_probe: MemberProbe = field(default_factory=lambda: FakeMemberProbe(FakeCluster()))
     etcd: EtcdConnector | None = None
     fleet: Any = _UNSET
     guard: MemberGuard = field(default_factory=MemberGuard)

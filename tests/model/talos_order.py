@@ -23,6 +23,7 @@ from etcd_dr.domain.talos.steps import (
 )
 
 CHECKS = {
+    steps.ProtectWorkloads,
     TalosPreflight,
     TalosCheckConfig,
     TalosCompareConfigs,

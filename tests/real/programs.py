@@ -11,10 +11,13 @@ from typing import Any
 from skips import skip_for_missing_program
 
 
+def tools_directory() -> Path:
+    return Path(os.environ.get("ETCD_DR_TOOLS_DIR") or Path(__file__).parents[2] / ".tools").absolute()
+
+
 def locate_program(name: str) -> Path | None:
     """Return a program from the tools directory or from PATH, or None if it is not installed."""
-    tools = Path(os.environ.get("ETCD_DR_TOOLS_DIR") or Path(__file__).parents[2] / ".tools").absolute()
-    path = shutil.which(name, path=f"{tools / 'bin'}:{os.environ.get('PATH', '')}")
+    path = shutil.which(name, path=f"{tools_directory() / 'bin'}:{os.environ.get('PATH', '')}")
     return Path(path) if path else None
 
 

@@ -779,6 +779,26 @@ def test_restores_from_the_url_of_a_copy_without_a_configuration(
 
 
 @pytest.mark.suite("pods-restore")
+def test_rollback_keeps_a_key_with_its_new_holder(pods_set: Callable[..., EtcdStatefulSet]) -> None:
+    """The final holders are read from the volume of a stopped pod."""
+    etcd = pods_set(size=1)
+
+    def hold(holder: str) -> None:
+        lease = etcd.kubectl("exec", "etcd-0", "--", "etcdctl", "lease", "grant", "3000").split()[1]
+        etcd.etcdctl("etcd-0", "put", "/leader", holder, f"--lease={lease}")
+
+    hold("former")
+    assert etcd.run("snapshot", "save").returncode == 0
+    hold("current")
+
+    restore = etcd.run("restore", "--allow-data-loss", "--yes")
+
+    assert restore.returncode == 0, restore.stderr
+    assert "cannot check" not in restore.stderr
+    assert etcd.kubectl("exec", "etcd-0", "--", "etcdctl", "get", "/leader").split() == ["/leader", "current"]
+
+
+@pytest.mark.suite("pods-restore")
 def test_deleted_prefix_is_restored_and_the_printed_command_reverts_it(
     pods_set: Callable[..., EtcdStatefulSet],
 ) -> None:

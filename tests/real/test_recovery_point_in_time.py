@@ -103,7 +103,7 @@ def test_change_log_recovers_the_latest_writes_and_then_reverts_a_mistake(
     child = driver.spawn("recover", "run", "--at", f"{before_mistake:%Y-%m-%dT%H:%M:%SZ}")
     child.answer("Choose a method", "")
     child.answer("Continue with --allow-data-loss", "yes")
-    child.expect(r"configmaps in shop: 1 will be deleted\s+\(mistake\)")
+    child.expect(r"/configmaps/shop/: 1 will be deleted\s+\(mistake\)")
     child.sendline(child.confirmation())
 
     assert child.status_after("prod is recovered and verified") == 0

@@ -39,6 +39,7 @@ from etcd_dr.adapters.member_responses import (
     read_command_line,
     read_health,
     read_metrics,
+    read_v2_paths,
     read_versions,
 )
 from etcd_dr.adapters.member_routing import resolve_endpoint, resolve_etcd_settings
@@ -60,6 +61,8 @@ _MAX_CONNECTION_ATTEMPTS = 3
 _MAX_RESPONSE_BYTES = 64 * 1024
 _MAX_METRICS_BYTES = 8 * 1024 * 1024
 _EXPECTED_STATUSES = (200, 503)
+_V2_KEYS_PATH = "/v2/keys/?recursive=true"
+_TOO_LARGE = "too-large"
 _MALFORMED = "http.malformed"
 T = TypeVar("T")
 
@@ -129,9 +132,9 @@ class HttpConnection:
             self._update_socket_timeout()
             self._http.request("GET", path)
             with self._http.getresponse() as response:
-                return MemberHttpResponse(
-                    response.status, self._read_body(response, limit_bytes), response.getheader("Date")
-                )
+                body = self._read_body(response, limit_bytes)
+                headers = (response.getheader("Date"), response.getheader("X-Raft-Term"))
+                return MemberHttpResponse(response.status, body, *headers)
 
     def _read_body(self, response: http.client.HTTPResponse, limit_bytes: int) -> bytes:
         body = bytearray()
@@ -142,15 +145,19 @@ class HttpConnection:
                 return bytes(body)
             body += chunk
             if len(body) > limit_bytes:
-                raise EtcdError(f"the HTTP response exceeds {limit_bytes} bytes", subject=self._endpoint.url)
+                message = f"the HTTP response exceeds {limit_bytes} bytes"
+                raise EtcdError(message, subject=self._endpoint.url, context={"reason": _TOO_LARGE})
 
     def _update_socket_timeout(self) -> None:
         if self._http.sock is not None:
             self._http.sock.settimeout(self._remaining_seconds())
 
+    @property
+    def seconds_left(self) -> float:
+        return max(0.0, self._ends_at - self._monotonic())
+
     def _remaining_seconds(self) -> float:
-        remaining_seconds = self._ends_at - self._monotonic()
-        if remaining_seconds <= 0:
+        if not (remaining_seconds := self.seconds_left):
             raise TimeoutError
         return remaining_seconds
 
@@ -249,7 +256,7 @@ class _HttpProbeSession:
             response = self.connection.get(path, limit_bytes=limit_bytes)
             self._read_clock(response, started_at=started_at)
             if response.status not in _EXPECTED_STATUSES:
-                return ProbeResult.failed(Failure(f"http.{response.status}", f"{path} returned HTTP {response.status}"))
+                return ProbeResult.failed(_status_failure(path, response))
             return ProbeResult(parse(response), seconds=self.clock.monotonic() - started_at)
         except MalformedResponse as error:
             return ProbeResult.failed(Failure(_MALFORMED, str(error)))
@@ -342,6 +349,7 @@ class HttpMemberProbe:
             metrics=session.get("/metrics", read_metrics, limit_bytes=_MAX_METRICS_BYTES),
             command_line=session.get("/debug/vars", read_command_line),
             versions=session.get("/version", read_versions),
+            v2_paths=self._probe_v2_api(session, url),
             health=session.get("/health", read_health),
             ready=session.get("/readyz?verbose", read_checks),
         )
@@ -349,6 +357,29 @@ class HttpMemberProbe:
         clock_failure = session.connection_failure or Failure(_MALFORMED, "no Date header received")
         clock = ProbeResult(session.reading) if session.reading else ProbeResult[ClockReading].failed(clock_failure)
         return replace(probe, clock=clock)
+
+    def _probe_v2_api(self, session: _HttpProbeSession, url: str) -> ProbeResult[tuple[str, ...]]:
+        """List the keys on a second connection, and only if the API exists, because they may exceed the size limit."""
+        api: ProbeResult[tuple[str, ...]] = session.get("/v2/stats/self", lambda _: ())
+        if not api.is_known:
+            return api
+        return self.v2_paths(url, deadline=session.connection.seconds_left)
+
+    def v2_paths(self, url: str, *, deadline: float) -> ProbeResult[tuple[str, ...]]:
+        try:
+            with self._connect(_parse_http_endpoint(url), deadline) as connection:
+                # Without `quorum=true`, this request writes nothing to the WAL, where it would break an upgrade.
+                response = connection.get(_V2_KEYS_PATH, limit_bytes=_MAX_METRICS_BYTES)
+            if response.status == http.client.UNAUTHORIZED:  # Its users and roles are v2 data too.
+                return ProbeResult(("/",))
+            if response.status != http.client.OK:
+                return ProbeResult.failed(_status_failure(_V2_KEYS_PATH, response))
+            return ProbeResult(read_v2_paths(response))
+        except MalformedResponse as error:
+            return ProbeResult.failed(Failure(_MALFORMED, str(error)))
+        except EtcdDrError as error:
+            is_too_large = error.context.get("reason") == _TOO_LARGE
+            return ProbeResult(("/",)) if is_too_large else ProbeResult.failed(Failure.of(error))
 
     def _connect(self, endpoint: Endpoint, deadline: float, *, verify: bool = True) -> HttpConnection:
         context = None
@@ -370,6 +401,10 @@ def _parse_http_endpoint(url: str) -> Endpoint:
     """Parse a URL into an endpoint, ignoring the path and credentials that `health.http_urls` may include."""
     scheme, _, rest = url.partition("://")
     return parse_endpoint(f"{scheme}://{rest.partition('/')[0].rpartition('@')[2]}")
+
+
+def _status_failure(path: str, response: MemberHttpResponse) -> Failure:
+    return Failure(f"http.{response.status}", f"{path} returned HTTP {response.status}")
 
 
 def _failed_probe(failure: Failure) -> HttpProbe:

@@ -20,6 +20,7 @@ from typing import Any
 
 from etcd_dr.domain.database import StoredVersions
 from etcd_dr.domain.members.observation import ClockReading, Histogram, HttpChecks, HttpHealth, MemberMetrics
+from etcd_dr.domain.members.v2_keys import top_level_paths
 
 MetricSample = tuple[str, dict[str, str], float]
 
@@ -58,6 +59,7 @@ class MemberHttpResponse:
     status: int
     body: bytes
     date: str | None
+    raft_term: str | None = None
 
 
 class MalformedResponse(Exception):
@@ -189,3 +191,19 @@ def _member_ids_in_label(samples: list[MetricSample], name: str, label: str) -> 
     if any(len(text) > 16 for text in texts):
         raise ValueError(f"label {label} is not a valid member ID")
     return [(int(text, 16), text) for text in sorted(texts)]
+
+
+def read_v2_paths(response: MemberHttpResponse) -> tuple[str, ...]:
+    """Return the top-level paths that have keys, according to a recursive listing of the v2 API."""
+    nodes = [_parse_json_object(response, "/v2/keys did not return a node", required_key="node")["node"]]
+    if response.raft_term == "0":  # --experimental-enable-v2v3 stores these keys in the database (api/v2v3/server.go).
+        return ()
+    keys = []
+    while nodes:
+        node = nodes.pop()
+        if not isinstance(node, dict) or not isinstance(node.get("nodes", []), list):
+            raise MalformedResponse("/v2/keys returned an invalid node")
+        nodes += node.get("nodes", [])
+        if not node.get("dir"):
+            keys.append(str(node.get("key")))
+    return top_level_paths(keys)

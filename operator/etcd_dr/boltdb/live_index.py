@@ -37,6 +37,9 @@ class LiveIndex:
                 self._offsets.append(offset)
                 self._sizes.append(len(record))
 
+    def __len__(self) -> int:
+        return len(self._hashes)
+
     def missing_from(self, other: LiveIndex) -> dict[bytes, int]:
         """Return the row numbers of the records that the other database lacks or has in another version, by key."""
         own, others = (np.frombuffer(index._hashes, dtype=np.int64) for index in (self, other))  # noqa: SLF001

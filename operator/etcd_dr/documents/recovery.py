@@ -15,6 +15,7 @@ from etcd_dr import renamed
 from etcd_dr.documents.base import EtcdId, ExactTimestamp, JsonDocument, Seconds
 from etcd_dr.documents.kit import CheckDocument, CheckResult
 from etcd_dr.documents.reprovision import ReprovisionStatusDocument
+from etcd_dr.domain.clients.impact import ClientImpact
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.owners import OwnerState, OwningController
 from etcd_dr.domain.recovery.assessment import (
@@ -360,3 +361,4 @@ class RestoreDryRunDocument(JsonDocument):
     checks: list[CheckDocument]
     reprovision: ReprovisionStatusDocument = Field(serialization_alias="rebuild")
     workloads: WorkloadImpact | None
+    clients: ClientImpact | None

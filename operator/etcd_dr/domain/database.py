@@ -80,6 +80,11 @@ class KeyVersion(NamedTuple):
         return b"".join(encode_field(number, value) for number, value in enumerate(fields, start=1) if value)
 
 
+def lease_record(lease: int, ttl_seconds: int) -> tuple[bytes, bytes]:
+    """Return the name and the leasepb.Lease under which etcd stores a lease in its `lease` bucket."""
+    return (lease % (1 << 64)).to_bytes(8), encode_field(1, lease) + encode_field(2, ttl_seconds)
+
+
 def parse_record_key(record: bytes | memoryview) -> bytes:
     """Return the key of an already validated mvccpb.KeyValue record, or empty bytes if it has no key."""
     if not record or record[0] != _KEY_TAG:

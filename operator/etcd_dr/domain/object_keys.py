@@ -119,12 +119,19 @@ class ClusterKeys:
     prefix: str | None = None
     nested_prefixes: tuple[str, ...] = ()
 
+    @property
+    def prefixes(self) -> tuple[str, ...]:
+        """The known prefixes of the cluster's API servers."""
+        if self.prefix is None:
+            return ()
+        return _OPENSHIFT_PREFIXES if self.prefix in _OPENSHIFT_PREFIXES else (self.prefix,)
+
     def parse_key(self, key: bytes) -> ParsedObjectKey | None:
         text = key.decode(errors="replace")
         if self.prefix is None:
             segments = text.strip("/").split("/")
             return _parse_segments(segments[_count_prefix_segments(segments) :])
-        for prefix in _OPENSHIFT_PREFIXES if self.prefix in _OPENSHIFT_PREFIXES else (self.prefix,):
+        for prefix in self.prefixes:
             if text.startswith(f"{prefix}/") and not any(
                 text.startswith(f"{other}/") for other in self.nested_prefixes
             ):

@@ -105,6 +105,9 @@ class ComparableNode(Protocol):
     def read_wal_position(self, *, applied_index: int, deadline: float) -> WalPosition:
         """Return how far the WAL reaches. Entries after `applied_index` count as pending."""
 
+    def read_v2_keys(self, *, deadline: float) -> Collection[str]:
+        """Return the keys of the v2 API that are in the Raft snapshot and the WAL."""
+
 
 class InspectableControlPlane(Protocol):
     """Read-only access to a cluster's nodes, in the configured order."""

@@ -273,11 +273,17 @@ class MemberProbe(Protocol):
     """
 
     def probe_http(self, url: str, *, deadline: float) -> HttpProbe:
-        """Request /livez, /metrics, /debug/vars, /version, /health and /readyz over one connection.
+        """Request /livez, /metrics, /debug/vars, /version, /health and /readyz over one connection, and `v2_paths`.
 
         `url` is a client or metrics URL. The paths that need quorum are requested last, because they may block until
         the shared timeout expires. The result includes the server's certificate even if the certificate failed
         verification.
+        """
+
+    def v2_paths(self, url: str, *, deadline: float) -> ProbeResult[tuple[str, ...]]:
+        """Return the first few top-level paths that have keys in the v2 API. This does not need quorum.
+
+        The path is `/` if the keys are too many or need a password. etcd does not list keys whose names start with `_`.
         """
 
     def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> ProbeResult[Certificate]:

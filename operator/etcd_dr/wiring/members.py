@@ -54,11 +54,13 @@ class MemberWiring(PlatformInterface):
     def connect(self, target: Target, context: Context, *, for_snapshots: bool) -> EtcdConnector:
         return connect_etcd(target.require_etcd(), context)
 
-    def open_access(self, target: Target, context: Context) -> MemberAccess:
+    def make_probe(self, target: Target, context: Context) -> MemberProbe:
         from etcd_dr.adapters.member_probe import HttpMemberProbe
 
-        probe = HttpMemberProbe(target.require_etcd(), clock=context.clock)
-        return MemberAccess(probe, connect_members(target, context))
+        return HttpMemberProbe(target.require_etcd(), clock=context.clock)
+
+    def open_access(self, target: Target, context: Context) -> MemberAccess:
+        return MemberAccess(self.make_probe(target, context), connect_members(target, context))
 
     def readable_endpoints(self, observation: Observation, etcd: EtcdConnector) -> Sequence[str]:
         """Return the endpoints of etcd's API that may serve reads, according to a health check."""

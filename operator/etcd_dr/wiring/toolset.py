@@ -22,7 +22,7 @@ from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.errors import FileUnreadable
 from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context, Pause
-from etcd_dr.ports.etcd import EtcdAdmin, EtcdConnector, EtcdLogin, EtcdMember
+from etcd_dr.ports.etcd import EtcdAdmin, EtcdConnector, EtcdLogin, EtcdMember, MemberProbe
 from etcd_dr.ports.files import FileSink, ScratchDirectories, ScratchSpace
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.wiring.backups import backup_wiring
@@ -31,6 +31,7 @@ from etcd_dr.wiring.members import (
     connect_members,
     make_scratch,
     member_timeout_seconds,
+    member_wiring,
 )
 from etcd_dr.wiring.snapshot_files import make_files_request
 from etcd_dr.workflows.archive import Archive
@@ -112,6 +113,10 @@ class ConfiguredToolset:
     @cached_property
     def connector(self) -> EtcdConnector:
         return connect_members(self._target, self.context, for_snapshots=True)
+
+    @cached_property
+    def member_probe(self) -> MemberProbe:
+        return member_wiring(self._target).make_probe(self._target, self.context)
 
     @cached_property
     def etcd(self) -> EtcdConnector | None:

@@ -21,7 +21,7 @@ from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome, abort_reco
 from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult, AssessPorts, assess_cluster
 from etcd_dr.workflows.recovery.inspection.past_recoveries import JournalSource
 from etcd_dr.workflows.recovery.planning.proposal import PlanAuthor, current_plan_facts, plan_recovery, propose_recovery
-from etcd_dr.workflows.recovery.planning.workload_preview import needs_preview, preview_workloads
+from etcd_dr.workflows.recovery.planning.workload_preview import preview_workloads
 from etcd_dr.workflows.recovery.steps.execution import RecoveryLimits, RecoveryPorts
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from fakes.etcd_database import EtcdDatabase
@@ -106,9 +106,7 @@ class Site(FakeEnvironment, ABC):
         result = self._assess(user, {self.node_name(machine): UserDeclaration.LOST for machine in self.lost})
         author = PlanAuthor(user.name, "0", self.context)
         plan = plan_recovery(result, propose_recovery(result, options=options), author=author, options=options)
-        if needs_preview(plan, options):
-            return preview_workloads(plan, result.assessment, options, self._recovery_ports(user, plan))
-        return plan
+        return preview_workloads(plan, result.assessment, options, self._recovery_ports(user, plan))
 
     def run(self, user: User, plan: Plan) -> RecoveryOutcome:
         ports = self._recovery_ports(user, plan)

@@ -28,6 +28,7 @@ HEALTHY_RESPONSES = {
     "/metrics": raw_response(METRICS),
     "/debug/vars": raw_response('{"cmdline":["etcd","--name=m1"]}'),
     "/version": raw_response('{"etcdserver":"3.6.17","etcdcluster":"3.5.0","storage":"3.5.0"}'),
+    "/v2/stats/self": raw_response("404 page not found", status=404),
     "/health": raw_response('{"health":"true"}'),
     "/readyz?verbose": raw_response("ok"),
 }
@@ -298,3 +299,33 @@ def test_resolves_endpoint_addresses_and_ignores_invalid_hosts() -> None:
     urls = ("https://127.0.0.1:2379", "talos://[::1]:50000", f"https://{'a' * 70}:2379", "nonsense")
 
     assert [set(make_probe().addresses(url)) for url in urls] == [{"127.0.0.1"}, {"::1"}, set(), set()]
+
+
+@pytest.mark.parametrize(
+    ("listing", "paths", "failure_code"),
+    [
+        (raw_response('{"node":{"dir":true,"nodes":[{"key":"/empty","dir":true}]}}'), (), ""),
+        (raw_response('{"node":{"dir":true,"nodes":[{"dir":true,"nodes":[{"key":"/a/b"}]}]}}'), ("/a",), ""),
+        (raw_response('{"node":{"dir":true,"nodes":[{"key":"/\\u001b"}]}}'), ("/\\x1b",), ""),
+        (raw_response('{"node":{"key":"/a"}}', headers="X-Raft-Term: 0"), (), ""),
+        (raw_response('{"message":"Insufficient credentials"}', status=401), ("/",), ""),
+        (HUGE_RESPONSE_HEADER + bytes(9 << 20), ("/",), ""),
+        (raw_response('{"node":{"dir":true,"nodes":7}}'), None, "http.malformed"),
+        (raw_response("no", status=500), None, "http.500"),
+    ],
+    ids=[
+        "empty directory",
+        "key",
+        "control character",
+        "emulated",
+        "password",
+        "too large",
+        "malformed",
+        "server error",
+    ],
+)
+def test_v2_listing_does_not_disturb_the_other_requests(listing, paths, failure_code) -> None:
+    result = probe_server(healthy_except(**{"v2/stats/self": raw_response("{}"), "v2/keys/": listing}))
+
+    assert (result.v2_paths.value, result.v2_paths.failure_code) == (paths, failure_code)
+    assert failure_codes(result) == {}

@@ -33,6 +33,7 @@ from etcd_dr.domain.members.member_records import (
     RaftSnapshot,
     RaftSnapshotUnreadable,
     V2Request,
+    current_v2_keys,
     read_raft_snapshot,
     v2_requests,
     wal_files_after,
@@ -119,6 +120,22 @@ def read_member_records(files: MemberFiles, *, member_id: int | None, reads_log:
             lambda: _find_v2_requests(files, after_index=snapshot.index if snapshot else 0), LOG, errors
         )
     return MemberRecords(member_id, database, snapshot, requests or (), errors)
+
+
+def read_v2_keys(files: MemberFiles) -> set[str]:
+    """Return the keys of the v2 API. Raises NodeError if they cannot be determined."""
+    try:
+        snapshot = _newest_snapshot(files)
+        after_index = snapshot.index if snapshot else 0
+        marker_offsets = files.find_v2_markers(wal_files_after(files.logs, after_index))
+        requests = (
+            request
+            for name, offset in marker_offsets.items()
+            for request in _read_v2_requests(offset, files, name, after_index=after_index)
+        )
+        return current_v2_keys(snapshot, requests)
+    except (RaftSnapshotUnreadable, WalUnreadable) as error:
+        raise NodeFault(f"cannot read the v2 store: {error}") from error
 
 
 def _try_read(read: Callable[[], T], source: str, errors: dict[str, str]) -> T | None:

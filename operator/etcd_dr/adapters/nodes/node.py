@@ -20,7 +20,7 @@ from etcd_dr.adapters.etcd_settings import config_to_join
 from etcd_dr.adapters.nodes import scripts
 from etcd_dr.adapters.nodes.data_directory import DataDirectory
 from etcd_dr.adapters.nodes.inspection import NodeProbe
-from etcd_dr.adapters.nodes.member_files import ShellMemberFiles, read_member_records
+from etcd_dr.adapters.nodes.member_files import ShellMemberFiles, read_member_records, read_v2_keys
 from etcd_dr.adapters.nodes.script_files import load_script
 from etcd_dr.adapters.nodes.settings_trial import NextStart, try_settings
 from etcd_dr.adapters.nodes.shell import NodeSession, Shell
@@ -236,6 +236,9 @@ class ShellNode(Generic[ServiceT]):
 
     def read_wal_position(self, *, applied_index: int, deadline: float) -> WalPosition:
         return self._open_service(deadline).data_directory().read_wal_position(applied_index=applied_index)
+
+    def read_v2_keys(self, *, deadline: float) -> Collection[str]:
+        return read_v2_keys(self.member_files(deadline=deadline))
 
     def set_data_aside(self, *, recovery_id: str, deadline: float) -> str | None:
         return self._open_service(deadline, recovery_id).data_directory().set_aside()

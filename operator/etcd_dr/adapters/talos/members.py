@@ -379,6 +379,9 @@ class TalosMemberProbe:
         metrics = MemberMetrics(db_quota_bytes=float(etcd_quota_bytes(resource.spec)))
         return HttpProbe(metrics=ProbeResult(metrics), command_line=ProbeResult(extra_flags(resource.spec)))
 
+    def v2_paths(self, url: str, *, deadline: float) -> ProbeResult[tuple[str, ...]]:
+        return NOT_PROBED
+
     def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> ProbeResult[Certificate]:
         return NOT_PROBED
 

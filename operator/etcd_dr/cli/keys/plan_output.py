@@ -7,6 +7,9 @@ from itertools import islice
 
 from etcd_dr.cli.keys.parameters import KeyWriteOptions
 from etcd_dr.cli.output import Page, key_value_table, long_table
+from etcd_dr.domain.clients.impact import group_by_prefix
+from etcd_dr.domain.clients.leases import LeaseState
+from etcd_dr.domain.clients.summary import MANUAL, format_groups
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.keys.plan import WRITE_ACTIONS, KeyAction, PlannedKey
 from etcd_dr.domain.keys.value_text import diff_values, format_line
@@ -24,6 +27,13 @@ _LISTED_ACTIONS = {
     KeyAction.DELETE: "delete",
 }
 """The label of each action. Destructive actions come last, so that they are still on the screen at the prompt."""
+_LEASE_DETAILS = {
+    LeaseState.CHANGED_HANDS: "has a lease, changed hands",
+    LeaseState.ENDED: "had a lease, expired or deleted",
+    LeaseState.DELETED: "had a lease, replaced",
+    LeaseState.ACQUIRED: "has a lease, acquired later",
+    LeaseState.HELD: "has a lease, same holder",
+}
 
 
 def describe_writes(plan: KeyRestorePlan) -> str:
@@ -72,7 +82,7 @@ def _rows(plan: KeyRestorePlan, limit: int | None) -> Iterator[tuple[str, str, s
 
 def _describe_entry(entry: PlannedKey) -> str:
     if entry.action is KeyAction.SKIPPED_LEASE:
-        return "has a lease" if entry.current and entry.current.lease else "had a lease"
+        return _LEASE_DETAILS[entry.lease_state]
     if entry.current is None:
         return f"missing, {format_size(len(entry.write.value or b''))}"
     state = "value differs" if entry.wanted else "not in the source"
@@ -103,6 +113,19 @@ def _summary(restore: PlannedKeyRestore) -> Page:
             f"Skipping {format_count(count, 'key')} with a lease. Such keys are locks or registrations that their "
             "clients must create, because a restored copy would never expire."
         )
+        yield from _lost_leases(restore.plan)
+
+
+def _lost_leases(plan: KeyRestorePlan) -> Page:
+    """Name the keys whose holders have lost them, because the table may have omitted them."""
+    keys: dict[LeaseState, list[bytes]] = {LeaseState.CHANGED_HANDS: [], LeaseState.ENDED: []}
+    for entry in plan.entries(KeyAction.SKIPPED_LEASE):
+        keys.get(entry.lease_state, []).append(entry.key)
+    if groups := list(group_by_prefix(keys[LeaseState.ENDED], state=LeaseState.ENDED)):
+        yield f"Expired or deleted: {format_groups(groups)}."
+    if groups := list(group_by_prefix(keys[LeaseState.CHANGED_HANDS], state=LeaseState.CHANGED_HANDS)):
+        warning = f" The restored keys may describe a former holder. {MANUAL}" if plan.write_count else ""
+        yield f"Changed hands: {format_groups(groups)}.{warning}"
 
 
 def _pronoun(count: int) -> str:

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import STATUS_STYLES, Page, hint_block, table
-from etcd_dr.cli.recovery.pages import workloads_page
+from etcd_dr.cli.recovery.pages import clients_page, workloads_page
 from etcd_dr.cli.snapshots.reprovision_status import reprovision_headline, reprovision_reasons
 from etcd_dr.documents.kit import CheckDocument, CheckResult
 from etcd_dr.documents.recovery import RestoreDryRunDocument
@@ -35,6 +35,7 @@ def print_dry_run(invocation: Invocation, session: RecoverySession, result: Rest
         checks=list(map(CheckDocument.of, checks)),
         reprovision=ReprovisionStatusDocument.of(reprovision),
         workloads=result.workloads,
+        clients=result.clients,
     )
     invocation.print_result(
         document, _page(invocation, document, reprovision if result.verified is not None else None, verbose=verbose)
@@ -54,6 +55,7 @@ def _page(
             yield ["", hint_block(check.next_step, label=f"next ({check.name}): ")]
     if report.workloads is not None:
         yield workloads_page(report.workloads, verbose=verbose)
+    yield clients_page(report.clients, verbose=verbose)
     if reprovision is not None:
         yield ""
         yield from reprovision_headline(reprovision)

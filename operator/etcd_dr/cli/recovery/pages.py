@@ -24,6 +24,8 @@ from etcd_dr.cli.output import (
     key_value_table,
     table,
 )
+from etcd_dr.domain.clients.impact import ClientImpact
+from etcd_dr.domain.clients.summary import CHANGES_HEADING, summary_sections
 from etcd_dr.domain.clock_skew import format_time_ago
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.findings import Severity
@@ -467,10 +469,19 @@ def plan_page(
 
 
 def consequences_page(plan: Plan, *, verbose: bool) -> list[PageElement]:
+    clients = clients_page(plan.clients, verbose=verbose)
     if plan.workloads is not None:
-        return workloads_page(plan.workloads, verbose=verbose)
-    discarded = plan.chosen.given_up
-    return bullet_list("The restore undoes these later changes:", [*discarded.lines] if discarded is not None else [])
+        return [*workloads_page(plan.workloads, verbose=verbose), *clients]
+    if clients:
+        return [*clients, *_notes(plan.unlisted_changes)]
+    return bullet_list(f"{CHANGES_HEADING}:", plan.unlisted_changes)
+
+
+def clients_page(impact: ClientImpact | None, *, verbose: bool) -> list[PageElement]:
+    page: list[PageElement] = []
+    for section in summary_sections(impact or ClientImpact(), is_complete=verbose):
+        page += bullet_list(f"{section.heading}:", section.lines, style="bad" if section.is_dangerous else "strong")
+    return page
 
 
 def workloads_page(impact: WorkloadImpact, *, verbose: bool) -> list[PageElement]:

@@ -81,8 +81,8 @@ allow_data_loss_option = click.option(
 exact_option = click.option(
     "--exact",
     is_flag=True,
-    help="Restore the data exactly, for example after a break-in. Volumes, finished Jobs and newer Nodes are then not "
-    "protected. See `etcd-dr docs workloads`.",
+    help="Restore the data exactly, for example after a break-in. Volumes, finished Jobs, newer Nodes and locks are then "
+    "not protected. See `etcd-dr docs workloads`.",
 )
 no_bump_option = click.option(
     "--no-bump",

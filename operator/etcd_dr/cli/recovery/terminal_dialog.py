@@ -218,6 +218,9 @@ class TerminalDialog:
         question = f"Leave {format_count(len(names), 'Node')} deleted?"
         return self._prompter.choose(question, ("yes", "no"), default="no") == "yes"
 
+    def ask_to_discard_v2_keys(self) -> bool:
+        return self._prompter.choose("Discard the keys of the v2 API?", ("yes", "no"), default="no") == "yes"
+
     def confirm_flags(self, candidate: Candidate) -> None:
         reasons = [reason for reason in candidate.because if reason not in self._shown]
         self._draw("", [hint_block(reason, label="Confirmation required: ") for reason in reasons])

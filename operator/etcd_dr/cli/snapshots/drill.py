@@ -23,6 +23,7 @@ from etcd_dr.documents.reprovision import ReprovisionStatusDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.documents.verification import DrillCheckDocument, DrillListDocument, DrillRunDocument, ListedDrillDocument
 from etcd_dr.domain.changes.selection import DrillRestorePoint
+from etcd_dr.domain.members import v2_keys
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.readiness.reprovision import ReprovisionStatus, evaluate_reprovision, without_usable_snapshot
 from etcd_dr.domain.snapshots.catalog import Catalog
@@ -139,6 +140,8 @@ def run_drill(
         yield ["", table(("PHASE", "SECONDS", ""), _phase_rows(record))]
         yield _describe_rto(record)
         yield hint_block(invocation.hints.complete(verdict), label="")
+        if outcome.snapshot.manifest.has_v2_keys:
+            yield hint_block(hint(f"{v2_keys.NOT_COVERED}.", v2_keys.MIGRATION_HINT), label="warning: ")
         if record.restore_point is not None:
             yield _describe_drilled_restore_point(record.restore_point)
         for difference in difference_lines(differences):

@@ -37,6 +37,7 @@ from etcd_dr.domain.clock_skew import format_table_age, format_time_ago, is_in_f
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.findings.member_files import describe_downgrade
 from etcd_dr.domain.health.membership import membership_advice
+from etcd_dr.domain.members import v2_keys
 from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog
@@ -288,6 +289,9 @@ def _database_warnings_page(invocation: Invocation, manifest: Manifest) -> Page:
     for advice in membership_advice(database.misrecorded_members, owner=owner, version=version, platform=commands):
         yield f"{'note' if advice.is_informational else 'warning'}: {advice.summary}"
         yield hint_block(invocation.hints.complete(advice.next_step))
+    if manifest.has_v2_keys:
+        yield f"warning: {v2_keys.NOT_COVERED}"
+        yield hint_block(v2_keys.MIGRATION_HINT)
     if database.downgrade_to is not None:
         downgrade = describe_downgrade(database.downgrade_to, running=version, commands=commands)
         yield f"warning: {downgrade.summary}"

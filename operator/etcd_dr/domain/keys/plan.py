@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import NamedTuple
 
+from etcd_dr.domain.clients.leases import LeaseState
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.errors import UsageError
@@ -61,6 +62,17 @@ class PlannedKey(NamedTuple):
         """The write that gives the key its wanted state, unless the key has changed since planning."""
         value = self.wanted.value if self.wanted else None
         return ConditionalWrite(self.key, value, self.current.revision if self.current else 0)
+
+    @property
+    def lease_state(self) -> LeaseState:
+        """What has happened to a key that is skipped because of its lease."""
+        former = self.wanted.lease if self.wanted else 0
+        present = self.current.lease if self.current else 0
+        if not former:
+            return LeaseState.ACQUIRED
+        if not present:
+            return LeaseState.DELETED if self.current else LeaseState.ENDED
+        return LeaseState.HELD if former == present else LeaseState.CHANGED_HANDS
 
     def is_satisfied_by(self, actual: KeyVersion | None) -> bool:
         return choose_action(self.wanted, actual, _CREATE_ONLY) is KeyAction.UNCHANGED

@@ -22,9 +22,11 @@ v2 requests in the WAL:
 from __future__ import annotations
 
 import json
+import math
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Any
 
 from etcd_dr.domain.cluster import Member, parse_etcd_id
@@ -43,7 +45,12 @@ _INTERNAL_PATH = re.compile(rb"/0/(version|members/[0-9a-f]{1,16}/attributes)")
 _FIRST_BYTES = frozenset({0x08, 0x12})
 """The protobuf tags of the ID and method fields. Only v2 requests start with one of these tags."""
 _METADATA_DIRECTORY = "0"
+_KEY_DIRECTORY = "1"
 _AUTH_DIRECTORY = "2"
+# The fields of etcdserverpb.Request. Its times are in nanoseconds.
+_DIRECTORY_FIELD = 5
+_EXPIRATION_FIELD = 9
+_TIME_FIELD = 15
 _MAX_USER_PATHS = 5
 SNAPSHOT_NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.snap")
 """Matches a Raft snapshot filename, which consists of the term and index of its last entry.
@@ -63,7 +70,8 @@ class RaftSnapshot:
     """A parsed Raft snapshot.
 
     `members` contains the member IDs in the v2 store, or is None if there is no v2 store, as in etcd 3.7. `user_paths`
-    lists the first few paths that users created through the v2 API.
+    lists the first few paths that users created through the v2 API, including empty directories. `keys` maps each
+    key of that API to its expiration in Unix seconds, or to infinity.
     """
 
     index: int
@@ -71,16 +79,22 @@ class RaftSnapshot:
     raft: RaftMembers
     members: frozenset[int] | None = None
     user_paths: tuple[str, ...] = ()
+    keys: Mapping[str, float] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
 class V2Request:
-    """A v2 API request in the WAL. `is_internal` marks etcd 3.5's own requests, which etcd 3.6 accepts."""
+    """A v2 API request in the WAL. `is_internal` marks etcd 3.5's own requests, which etcd 3.6 accepts.
+
+    `time` is the expiration of a written key, or the time up to which `SYNC` expires keys, in Unix seconds.
+    """
 
     index: int
     method: str
     path: str
     is_internal: bool
+    is_directory: bool = False
+    time: float = math.inf
 
     def __str__(self) -> str:
         return f"{self.method} {self.path}".strip()
@@ -158,10 +172,10 @@ def read_raft_snapshot(raw: bytes) -> RaftSnapshot:
         voters, learners = _parse_conf_state(metadata.byte_strings.get(1, b""))
     except MalformedProtobuf as error:
         raise RaftSnapshotUnreadable(f"the file is truncated or is not a raft snapshot: {error}") from error
-    members, user_paths = _parse_v2_store(snapshot.byte_strings.get(1, b""))
+    members, user_paths, keys = _parse_v2_store(snapshot.byte_strings.get(1, b""))
     index = metadata.integers.get(2, 0)
     term = metadata.integers.get(3, 0)
-    return RaftSnapshot(index, term, RaftMembers(voters, learners), members, user_paths)
+    return RaftSnapshot(index, term, RaftMembers(voters, learners), members, user_paths, keys)
 
 
 def _parse_conf_state(raw: bytes) -> tuple[frozenset[int], frozenset[int]]:
@@ -176,16 +190,16 @@ def _parse_conf_state(raw: bytes) -> tuple[frozenset[int], frozenset[int]]:
     return frozenset(voters), frozenset(learners)
 
 
-def _parse_v2_store(raw: bytes) -> tuple[frozenset[int] | None, tuple[str, ...]]:
+def _parse_v2_store(raw: bytes) -> tuple[frozenset[int] | None, tuple[str, ...], dict[str, float]]:
     if not raw:
-        return None, ()
+        return None, (), {}
     try:
         root = _children(json.loads(raw)["Root"])
     except (ValueError, KeyError, TypeError, RecursionError) as error:
         raise RaftSnapshotUnreadable("the v2 store in the file is not valid etcd JSON") from error
     member_nodes = _children(_children(root.get(_METADATA_DIRECTORY)).get("members"))
     members = frozenset(member_id for name in member_nodes if (member_id := parse_etcd_id(name)) is not None)
-    return members, tuple(_user_paths(root))[:_MAX_USER_PATHS]
+    return members, tuple(_user_paths(root))[:_MAX_USER_PATHS], dict(_keys_under(root.get(_KEY_DIRECTORY)))
 
 
 def _children(node: object) -> Mapping[str, Any]:
@@ -200,7 +214,46 @@ def _user_paths(root: Mapping[str, Any]) -> Iterator[str]:
         for child, inner in _children(node).items():
             # The user and role directories remain after their last entry is deleted.
             if name != _AUTH_DIRECTORY or _children(inner):
-                yield f"/{child}" if name == "1" else f"/{name}/{child}"
+                yield f"/{child}" if name == _KEY_DIRECTORY else f"/{name}/{child}"
+
+
+def _keys_under(root: object) -> Iterator[tuple[str, float]]:
+    directories = [("", root)]
+    while directories:
+        path, directory = directories.pop()
+        for name, node in _children(directory).items():
+            if isinstance(node, dict) and node.get("Children") is not None:
+                directories.append((f"{path}/{name}", node))
+            else:
+                yield f"{path}/{name}", _expiration(node)
+
+
+def _expiration(node: Any) -> float:
+    try:
+        seconds = datetime.fromisoformat(node["ExpireTime"]).timestamp()
+    except (KeyError, TypeError, ValueError, OverflowError):
+        return math.inf
+    return seconds if seconds > 0 else math.inf  # A permanent key has Go's zero time.
+
+
+def current_v2_keys(snapshot: RaftSnapshot | None, requests: Iterable[V2Request]) -> set[str]:
+    """Return the keys of the v2 API after the requests that follow a Raft snapshot.
+
+    The WAL does not record the result of a request, so every write and deletion is assumed to succeed.
+    """
+    keys = dict(snapshot.keys if snapshot is not None else {})
+    expired_up_to = 0.0
+    for request in requests:
+        directory, _, name = request.path.strip("/").partition("/")
+        if request.method == "SYNC" and request.time < math.inf:
+            expired_up_to = request.time
+        elif directory != _KEY_DIRECTORY:
+            continue
+        elif request.method == "DELETE" and keys.pop(f"/{name}", None) is None:
+            keys = {key: expiration for key, expiration in keys.items() if not key.startswith(f"/{name}/")}
+        elif request.method in ("PUT", "POST") and not request.is_directory:
+            keys[f"/{name}" if request.method == "PUT" else f"/{name}/{request.index}"] = request.time
+    return {key for key, expiration in keys.items() if expiration > expired_up_to}
 
 
 def v2_requests(raw: bytes, wal_file: ParsedWalFile, *, after_index: int) -> Iterator[V2Request]:
@@ -213,9 +266,11 @@ def v2_requests(raw: bytes, wal_file: ParsedWalFile, *, after_index: int) -> Ite
 
 def _parse_v2_request(raw: bytes, start: int, end: int, *, index: int) -> V2Request | None:
     try:
-        spans = {number: (offset, stop) for number, offset, stop in locate_fields(raw, start, end) if stop >= 0}
+        fields = locate_fields(raw, start, end)
+        spans = {number: (offset, stop) for number, offset, stop in fields if stop >= 0}
         if 2 in spans and raw[slice(*spans[2])] not in _METHODS:
-            spans = {number: (offset, stop) for number, offset, stop in locate_fields(raw, *spans[2]) if stop >= 0}
+            fields = locate_fields(raw, *spans[2])
+            spans = {number: (offset, stop) for number, offset, stop in fields if stop >= 0}
     except MalformedProtobuf:
         return None
     method = raw[slice(*spans.get(2, (0, 0)))]
@@ -223,4 +278,7 @@ def _parse_v2_request(raw: bytes, start: int, end: int, *, index: int) -> V2Requ
         return None
     path = raw[slice(*spans.get(3, (0, 0)))]
     is_internal = method == b"PUT" and _INTERNAL_PATH.fullmatch(path) is not None
-    return V2Request(index, method.decode(), path.decode(errors="replace"), is_internal)
+    numbers = {number: value for number, value, stop in fields if stop < 0}
+    time = numbers.get(_TIME_FIELD if method == b"SYNC" else _EXPIRATION_FIELD, 0) / 1e9 or math.inf
+    is_directory = bool(numbers.get(_DIRECTORY_FIELD))
+    return V2Request(index, method.decode(), path.decode(errors="replace"), is_internal, is_directory, time)

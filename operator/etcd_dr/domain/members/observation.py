@@ -220,7 +220,8 @@ class HttpProbe:
     """The results of HTTP requests to a member's client or metrics URL.
 
     `live` fails with `http.404` on etcd versions without /livez. `command_line` is not available from a metrics URL.
-    `versions` comes from /version and contains the cluster version and, since 3.6, the storage version.
+    `versions` comes from /version and contains the cluster version and, since 3.6, the storage version. `v2_paths` has
+    the top-level paths of the keys in the v2 API, and fails with `http.404` if the URL does not serve that API.
     """
 
     certificate: ProbeResult[Certificate] = NOT_PROBED
@@ -231,6 +232,7 @@ class HttpProbe:
     ready: ProbeResult[HttpChecks] = NOT_PROBED
     command_line: ProbeResult[tuple[str, ...]] = NOT_PROBED
     versions: ProbeResult[StoredVersions] = NOT_PROBED
+    v2_paths: ProbeResult[tuple[str, ...]] = NOT_PROBED
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,6 +25,9 @@ from typing import Any
 from pydantic.alias_generators import to_camel
 
 from etcd_dr import renamed
+from etcd_dr.domain.clients.impact import ClientImpact
+from etcd_dr.domain.clients.summary import summary_sections
+from etcd_dr.domain.members.v2_keys import V2_KEYS
 from etcd_dr.domain.operator.recovery_fields import (
     RecoveryPlanSpec,
     RecoveryResourceAssessment,
@@ -237,9 +240,9 @@ def assessment_fields(
 
 def plan_fields(plan: Plan) -> dict[str, object]:
     chosen = plan.chosen
-    changes = chosen.given_up.lines if chosen.given_up and plan.workloads is None else ()
-    discarded = (f"discarded changes: {line}" for line in changes)
+    discarded = (f"discarded changes: {line}" for line in plan.unlisted_changes)
     trusted = (f"snapshot {snapshot_id} has no trusted signature" for snapshot_id in plan.trusted_unsigned)
+    v2_keys = (hint(f"{d.summary}.", d.before or d.after) for d in plan.surroundings if d.code == V2_KEYS)
     plan_status = RecoveryResourcePlan(
         digest=str(plan.digest),
         recovery_id=plan.recovery_id,
@@ -248,7 +251,14 @@ def plan_fields(plan: Plan) -> dict[str, object]:
         summary=chosen.summary,
         loses=chosen.loss.text,
         effects=tuple(f"{effect.node}: {effect.effect}" for effect in chosen.effects),
-        notes=(*chosen.reasons, *discarded, *trusted, *_workload_notes(plan.workloads)),
+        notes=(
+            *chosen.reasons,
+            *v2_keys,
+            *discarded,
+            *trusted,
+            *_workload_notes(plan.workloads),
+            *_client_notes(plan.clients),
+        ),
         by_hand=chosen.manual_steps,
     )
     return {"plan": plan_status, **progress_fields(plan, ())}
@@ -257,6 +267,11 @@ def plan_fields(plan: Plan) -> dict[str, object]:
 def _workload_notes(impact: WorkloadImpact | None) -> list[str]:
     lines = summary_lines(impact) if impact is not None else []
     return [f"{heading(impact)}:", *lines] if impact is not None and lines else []
+
+
+def _client_notes(impact: ClientImpact | None) -> list[str]:
+    sections = summary_sections(impact or ClientImpact())
+    return [line for section in sections for line in (f"{section.heading}:", *section.lines)]
 
 
 def progress_fields(plan: Plan, entries: Sequence[JournalEntry]) -> dict[str, object]:

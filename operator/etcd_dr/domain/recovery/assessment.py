@@ -229,6 +229,13 @@ class MemberAssessment:
         return self.inspection.wal if self.inspection is not None else None
 
     @property
+    def v2_paths(self) -> ProbeResult[tuple[str, ...]]:
+        """The top-level paths of the member's keys in the v2 API. They are not read unless that API is enabled."""
+        listed = self.observation.http.v2_paths if self.observation is not None else NOT_PROBED
+        stored = self.inspection.v2_paths if self.inspection is not None else NOT_PROBED
+        return listed if listed.is_known and not stored.value else stored
+
+    @property
     def is_unresponsive(self) -> bool:
         state = self.node_state.value
         return not self.is_live and state is not None and state.is_running is True
@@ -518,7 +525,8 @@ class Assessment:
 class NodeInspection:
     """The result of inspecting a configured node. `location` is for display, such as `ssh root@10.0.0.4`.
 
-    `records` and `wal` are read only if the member's data must be compared with other copies. `is_new` is true if the
+    `records` and `wal` are read only if the member's data must be compared with other copies. `v2_paths` is read
+    only if the v2 API is enabled, but lists no keys. `is_new` is true if the
     user specified the node with `--new-node`.
     """
 
@@ -530,6 +538,7 @@ class NodeInspection:
     is_new: bool = False
     given_name: str = ""
     """The name in `--new-node`, if the platform names its nodes after their addresses."""
+    v2_paths: ProbeResult[tuple[str, ...]] = NOT_PROBED
 
     @property
     def is_new_machine(self) -> bool:

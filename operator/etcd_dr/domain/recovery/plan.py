@@ -18,6 +18,7 @@ from typing import Literal
 from pydantic import AwareDatetime, Field
 from pydantic.json_schema import SkipJsonSchema
 
+from etcd_dr.domain.clients.impact import ClientImpact
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
@@ -61,6 +62,9 @@ class MemberFact(RecoveryRecord):
     )
     stored_peer_urls: tuple[str, ...] = Field(
         default=(), exclude_if=lambda value: not value, description="the URLs of all members in this member's database"
+    )
+    has_v2_keys: bool = Field(
+        default=False, exclude_if=lambda value: not value, description="whether the member has keys in the v2 API"
     )
 
 
@@ -214,6 +218,11 @@ class Plan(RecoveryRecord):
         exclude_if=lambda value: value is None,
         description="the consequences of a restore for the Kubernetes workloads",
     )
+    clients: ClientImpact | None = Field(
+        default=None,
+        exclude_if=lambda value: value is None,
+        description="the consequences of a restore for the keys outside Kubernetes, if it affects any",
+    )
 
     @property
     def method(self) -> RecoveryMethod:
@@ -240,6 +249,21 @@ class Plan(RecoveryRecord):
     @property
     def protection_step(self) -> ProtectWorkloads | None:
         return next((step for step in self.steps if isinstance(step, ProtectWorkloads)), None)
+
+    @property
+    def restores_kubernetes(self) -> bool:
+        """Whether the plan restores a backup that may contain a Kubernetes cluster."""
+        return self.protection_step is not None and self.protection_step.is_kubernetes
+
+    @property
+    def unlisted_changes(self) -> list[str]:
+        """The lines about the discarded writes that neither `workloads` nor `clients` provide."""
+        discarded = self.chosen.given_up
+        if discarded is None or self.workloads is not None:
+            return []
+        if self.clients is None:
+            return list(discarded.lines)
+        return [note for note in discarded.notes if not (self.clients.may_have_leases and note in self.clients.notes)]
 
     @property
     def replaces_viable_cluster(self) -> bool:
@@ -299,6 +323,7 @@ def extract_plan_facts(assessment: Assessment, *, snapshot_id: str = "") -> Plan
                 applied_index=m.applied_index,
                 peer_urls=m.peer_urls if m.id is not None else (),
                 stored_peer_urls=_stored_peer_urls(m.data),
+                has_v2_keys=bool(m.v2_paths.value),
             )
             for m in assessment.members
         ),

@@ -246,6 +246,19 @@ class ProtectWorkloads(PlanStep):
     control_plane: tuple[MachineName, ...] = Field(description="the machines whose Nodes need the control-plane role")
     is_exact: bool = Field(description="true with `--exact`, which leaves the data unchanged")
     deleted_nodes: tuple[str, ...] = Field(default=(), description="the removed Nodes that the user does not want back")
+    is_kubernetes: bool = Field(
+        default=True, exclude_if=bool, description="false if the restore point is known to have no Kubernetes cluster"
+    )
+    follows_recovery: bool = Field(
+        default=False,
+        exclude_if=lambda value: not value,
+        description="whether the cluster was recovered or created again after the restore point",
+    )
+    serving_member: ComparedMember | None = Field(
+        default=None,
+        exclude_if=lambda value: value is None,
+        description="a member that serves other data than the restored history, for example after losing its disk",
+    )
 
 
 class BuildData(NodeStep):

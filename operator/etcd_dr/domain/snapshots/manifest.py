@@ -352,6 +352,8 @@ class Manifest(StoredRecord):
     """The ID of the parent, if this snapshot forks from it. Earlier releases read this field instead of `ancestry`."""
     may_lag: bool = Field(default=False, exclude_if=lambda value: not value)
     """Whether the snapshot is known to come from a member that had no quorum or was behind the cluster."""
+    has_v2_keys: bool = Field(default=False, exclude_if=lambda value: not value)
+    """Whether the cluster is known to have had keys in the v2 API, which the snapshot does not contain."""
     previous: tuple[EarlierSnapshot, ...] = ()
     """The earlier signed snapshots that no other manifest lists yet, usually just one.
 

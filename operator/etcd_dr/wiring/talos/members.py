@@ -9,7 +9,7 @@ from etcd_dr.config.connections import TalosSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.etcd import EtcdConnector
+from etcd_dr.ports.etcd import EtcdConnector, MemberProbe
 from etcd_dr.wiring.members import MemberAccess, MemberWiring, connect_etcd, make_scratch
 
 if TYPE_CHECKING:
@@ -19,6 +19,11 @@ if TYPE_CHECKING:
 class TalosMemberWiring(MemberWiring):
     def connect(self, target: Target, context: Context, *, for_snapshots: bool) -> EtcdConnector:
         return _connect(target, context, talos_nodes(target.require_talos(), context), is_lenient=for_snapshots)
+
+    def make_probe(self, target: Target, context: Context) -> MemberProbe:
+        from etcd_dr.adapters.talos.members import TalosMemberProbe
+
+        return TalosMemberProbe(talos_nodes(target.require_talos(), context))
 
     def open_access(self, target: Target, context: Context) -> MemberAccess:
         nodes = talos_nodes(target.require_talos(), context, shares_connections=True)

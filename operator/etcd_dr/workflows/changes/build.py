@@ -34,8 +34,9 @@ from etcd_dr.boltdb.source import open_source
 from etcd_dr.concurrency import DaemonThreadPool
 from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
 from etcd_dr.domain.changes.payload import revision_key
+from etcd_dr.domain.database import lease_record
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.protobuf import encode_field, to_int64
+from etcd_dr.domain.protobuf import to_int64
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.revision_bump import revision_of, share_history
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -324,9 +325,9 @@ def _lease_bucket(old: OldRecords, new: RecordRows, granted: Mapping[int, int]) 
     stored_ids = {to_int64(int.from_bytes(name)) for name in stored_leases}
     rows = {}
     for lease in leases_in_use(old, new, known=stored_ids | granted.keys()):
-        name = (lease & 0xFFFF_FFFF_FFFF_FFFF).to_bytes(8)
         seconds = granted.get(lease, _UNKNOWN_LEASE_TTL_SECONDS) or _EXPIRED_LEASE_TTL_SECONDS
-        rows[name] = stored_leases.get(name) or encode_field(1, lease) + encode_field(2, seconds)
+        name, record = lease_record(lease, seconds)
+        rows[name] = stored_leases.get(name) or record
     return rows
 
 

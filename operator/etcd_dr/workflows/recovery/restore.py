@@ -6,11 +6,13 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
 
+from etcd_dr.domain.clients.impact import ClientImpact
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.readiness.kit import skipped_check
 from etcd_dr.domain.recovery.checks.blockers import check_environment
 from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.planning.v2_plan import needs_v2_consent, v2_consent_error
 from etcd_dr.domain.recovery.planning.workload_plan import deletable_nodes, require_no_destruction, with_deleted_nodes
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.workloads.impact import WorkloadImpact
@@ -31,6 +33,7 @@ class RestoreChecks:
     verified: Snapshot | None
     snapshots: tuple[Snapshot, ...]
     workloads: WorkloadImpact | None = None
+    clients: ClientImpact | None = None
 
 
 def restore_cluster(
@@ -54,7 +57,8 @@ def restore_cluster(
         if request.is_dry_run or plan is None:
             verified = record_dry_run(selection, checks, checked, dialog)
             snapshots = selection.overview.result.gathered.snapshots
-            return RestoreChecks(checks.findings, verified, snapshots, plan.workloads if plan is not None else None)
+            consequences = (plan.workloads, plan.clients) if plan is not None else (None, None)
+            return RestoreChecks(checks.findings, verified, snapshots, *consequences)
         dialog.show_consequences(plan)
         dialog.show_warnings(plan, checks.warnings)
         plan = _obtain_consent(session, plan, checked, request, dialog)
@@ -66,6 +70,7 @@ def _obtain_consent(
     session: RecoverySession, plan: Plan, checked: CheckedSteps, request: RestoreRequest, dialog: RecoveryDialog
 ) -> Plan:
     """Return the confirmed plan, with the optional changes to which the user has agreed."""
+    _obtain_v2_consent(plan, request, dialog)
     if request.yes:
         require_no_destruction(plan)
     else:
@@ -76,6 +81,11 @@ def _obtain_consent(
     return plan
 
 
+def _obtain_v2_consent(plan: Plan, request: RestoreRequest, dialog: RecoveryDialog) -> None:
+    if needs_v2_consent(plan) and not (request.is_interactive and dialog.ask_to_discard_v2_keys()):
+        raise v2_consent_error(plan)
+
+
 def run_saved_plan(
     session: RecoverySession, plan: Plan, request: RestoreRequest, dialog: RecoveryDialog
 ) -> RecoveryOutcome:
@@ -84,9 +94,11 @@ def run_saved_plan(
     session.check_encryption(plan)
     CheckResults(raises=True).add(*check_environment(plan))  # Only a new plan can change this result.
     if request.yes:
+        _obtain_v2_consent(plan, request, dialog)
         require_no_destruction(plan)
     else:
         dialog.show_plan(plan)
+        _obtain_v2_consent(plan, request, dialog)
         dialog.confirm_plan(plan)
     return _execute(session, plan, CheckedSteps(), request, dialog)
 

@@ -41,7 +41,7 @@ from etcd_dr.workflows.recovery.planning.encryption import encryption_warnings, 
 from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview, build_overview
 from etcd_dr.workflows.recovery.planning.platform import PlatformChecks
 from etcd_dr.workflows.recovery.planning.proposal import current_plan_facts
-from etcd_dr.workflows.recovery.planning.workload_preview import needs_preview, preview_workloads
+from etcd_dr.workflows.recovery.planning.workload_preview import preview_workloads
 from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.toolset import RecoveryToolset
 from etcd_dr.workflows.store_writes import with_more_stores
@@ -222,8 +222,6 @@ class RecoverySession:
     ) -> Plan:
         """Return a plan to run later, with its consequences for workloads."""
         plan = self.complete_plan(self.draft_plan(overview, options, chosen), options)
-        if not needs_preview(plan, options):
-            return plan
         return preview_workloads(plan, overview.assessment, options, self.ports())
 
     def draft_plan(self, overview: RecoveryOverview, options: PlanOptions, chosen: Candidate | None) -> PlanDraft:

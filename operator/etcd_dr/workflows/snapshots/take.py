@@ -32,6 +32,7 @@ from etcd_dr.domain.cluster import MemberList, format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.membership import membership_advice
 from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.members.v2_keys import MIGRATION_HINT, NOT_COVERED
 from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.signatures import sign_elsewhere_hint
@@ -60,7 +61,7 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Pause, Phase
-from etcd_dr.ports.etcd import EtcdConnector
+from etcd_dr.ports.etcd import EtcdConnector, MemberProbe
 from etcd_dr.ports.files import GatheredFiles
 from etcd_dr.workflows.control_plane_files import (
     ControlPlaneFileRequest,
@@ -93,6 +94,7 @@ from etcd_dr.workflows.snapshots.verify import VerifyDependencies
 
 RECOVERY_REASON = "recovery"
 _MAX_DAMAGED_ATTEMPTS = 2
+_V2_API_REMOVED = (3, 6)
 
 
 class TakeSnapshotDependencies(AttemptDependencies, VerifyDependencies, Protocol):
@@ -107,6 +109,9 @@ class TakeSnapshotDependencies(AttemptDependencies, VerifyDependencies, Protocol
 
     @property
     def connector(self) -> EtcdConnector: ...
+
+    @property
+    def member_probe(self) -> MemberProbe: ...
 
     @property
     def pause(self) -> Pause: ...
@@ -195,6 +200,7 @@ class _SnapshotRun:
     key_files: tuple[KeyFileTrial, ...] = ()
     misrecorded: tuple[MisrecordedMember, ...] = ()
     expects: Expectations | None = None
+    has_v2_keys: bool = False
     claim: PrefixClaim | None = None
     predecessors: Predecessors = field(init=False)
     claim_warnings: tuple[str, ...] = ()
@@ -261,6 +267,7 @@ class _SnapshotRun:
                     self._compare_members(received, live)
                     self._warn_of_downgrade(received)
                     self._warn_if_stale(received, live)
+                    self._warn_of_v2_keys(received.source)
                     self.endpoints = {m.id: m.endpoint for m in live.members if m.id and m.is_configured}
                     return choice, live.member_list, received
 
@@ -417,6 +424,15 @@ class _SnapshotRun:
             platform = load_advice(self.request.platform)
             advice = describe_downgrade(received.status.downgrade_to, running=version, commands=platform)
             self.warnings.append(hint(f"{advice.summary}.", advice.next_step))
+
+    def _warn_of_v2_keys(self, source: RankedMember) -> None:
+        version = EtcdVersion.parse(source.status.version)
+        if version is not None and version.major_minor >= _V2_API_REMOVED:
+            return
+        deadline = self.dependencies.limits.call_deadline
+        if paths := self.dependencies.member_probe.v2_paths(source.observed.endpoint, deadline=deadline).value:
+            self.has_v2_keys = True
+            self.warnings.append(hint(f"{NOT_COVERED} (under {', '.join(paths)}).", MIGRATION_HINT))
 
     def _record_failure(self, candidate: RankedMember, error: EtcdDrError, number: int, seconds: float) -> None:
         observed = candidate.observed
@@ -580,6 +596,7 @@ class _SnapshotRun:
             fencing=request.fencing,
             is_confirmed=request.confirms_data,
             may_lag=may_lag,
+            has_v2_keys=self.has_v2_keys,
             labels=dict(request.labels),
             control_plane_files=control_plane_files,
             key_files=self.key_files,

@@ -572,3 +572,18 @@ class TestUnknowns:
 )
 def test_a_resume_repeats_the_stops_while_the_old_cluster_has_data(plan, after, nodes):
     assert tuple(stop.node for stop in position_of(plan, after=after).stops_to_repeat) == nodes
+
+
+class TestV2Keys:
+    WITH_KEYS = with_member(SERVING, "cp2", has_v2_keys=True)
+
+    def test_reports_keys_that_the_plan_does_not_mention(self):
+        assert changes(new_cluster_plan(SERVING), self.WITH_KEYS) == [
+            "member cp2 has keys in the v2 API, which the recovery would discard"
+        ]
+
+    def test_ignores_keys_whose_loss_was_accepted(self):
+        accepted = new_cluster_plan(SERVING).model_copy(update={"ignored_checks": ("etcd.v2_keys",)})
+
+        assert changes(accepted, self.WITH_KEYS) == []
+        assert changes(new_cluster_plan(self.WITH_KEYS), with_member(SERVING, "cp1", has_v2_keys=True)) == []

@@ -58,9 +58,7 @@ def rollback_plan(*, current_bytes: int | None = SOURCE_BYTES, platform: str = "
     source = SourceChoice(kind="snapshot", name="nightly", revision=900, plain_size_bytes=SOURCE_BYTES)
     membership = choose_new_members(assessment)
     expected = expected_cluster(membership.members, "token")
-    spec = NewClusterSpec(
-        source, membership, expected, 5000, 5900, "3.5", replaced_cluster_id="c1", reverts_workloads=True
-    )
+    spec = NewClusterSpec(source, membership, expected, 5000, 5900, "3.5", replaced_cluster_id="c1", is_kubernetes=True)
     step_list = StepList(assessment)
     plan_new_cluster(step_list, spec)
     return make_empty_plan().model_copy(update={"platform": platform, "source": source, "steps": tuple(step_list)})

@@ -432,7 +432,7 @@ def test_first_blank_machine_starts_etcd_before_kubernetes_and_the_other_machine
         steps.VerifyJoinedMembers,
     ]
 
-    plan = new_cluster_plan(ALL_BLANK, reverts_workloads=True)
+    plan = new_cluster_plan(ALL_BLANK, is_kubernetes=True)
 
     assert [type(step) for step in plan if type(step) in expected] == expected
 

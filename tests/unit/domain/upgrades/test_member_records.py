@@ -21,6 +21,7 @@ from etcd_dr.domain.members.member_records import (
     RaftSnapshot,
     RaftSnapshotUnreadable,
     V2Request,
+    current_v2_keys,
     read_raft_snapshot,
     v2_requests,
     wal_files_after,
@@ -148,6 +149,32 @@ def test_v2_request_is_internal_only_if_etcd_3_6_accepts_it(
 
     assert list(v2_requests(raw, parse_wal_file(raw), after_index=0)) == [V2Request(1, method, path, is_internal)]
     assert any(marker in encoded for marker in V2_MARKERS), "files without a marker are skipped"
+
+
+@pytest.mark.parametrize(
+    ("requests", "keys"),
+    [
+        pytest.param([], {"/a/old"}, id="raft snapshot"),
+        pytest.param([request("PUT", "/1/b"), request("POST", "/1/q")], {"/a/old", "/b", "/q/2"}, id="writes"),
+        pytest.param([request("DELETE", "/1/a/old"), request("QGET", "/1/b")], set(), id="deletion"),
+        pytest.param([request("PUT", "/1/ab"), request("DELETE", "/1/a")], {"/ab"}, id="deleted directory"),
+        pytest.param([request("PUT", "/1/d") + encode_field(5, 1), request("PUT", VERSION)], {"/a/old"}, id="no keys"),
+        pytest.param(
+            [
+                request("PUT", "/1/expired") + encode_field(9, 5 * 10**9),
+                request("PUT", "/1/alive") + encode_field(9, 7 * 10**9),
+                request("SYNC") + encode_field(15, 6 * 10**9),
+            ],
+            {"/a/old", "/alive"},
+            id="expiration",
+        ),
+    ],
+)
+def test_v2_keys_follow_from_the_raft_snapshot_and_the_wal(requests: list[bytes], keys: set[str]) -> None:
+    stored = read_raft_snapshot(snapshot(v2_store({"1": {"a": {"old": "x"}, "empty": {}}})))
+    [raw] = with_wal_files([*requests, request("QGET", "/")]).files.values()
+
+    assert current_v2_keys(stored, v2_requests(raw, parse_wal_file(raw), after_index=0)) == keys
 
 
 def test_v3_requests_and_membership_changes_are_not_v2_requests() -> None:

@@ -20,6 +20,7 @@ from etcd_dr.workflows.recovery.execution import gate as gate_module
 from etcd_dr.workflows.recovery.execution.gate import Gate, mark_stale
 from etcd_dr.workflows.recovery.steps.data_directories import starting_revision
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.steps.workload_step import HOLDERS_FACT
 from fakes.control_plane import FakeData
 
 ANSWERS, DOWN, UNKNOWN = MemberVerdict.ANSWERS, MemberVerdict.DOWN, MemberVerdict.UNKNOWN
@@ -34,13 +35,13 @@ PREPARED = "talos-copy-data-cp1"
 ALL_STOPPED = "stop-etcd-cp3"
 
 
-def rollback_plan(planned=SERVING, *, without=(), current_members=(True, False)):
+def rollback_plan(planned=SERVING, *, without=(), current_members=(True, False), is_kubernetes=True):
     """Return a restore with every kind of preparation. The new cluster starts at START_REVISION."""
     plan = new_cluster_plan(planned, source=step(steps.Preflight))
     compared = [steps.ComparedMember.model_construct(is_current=is_current) for is_current in current_members]
     preparation = (
         step(steps.TakeSnapshot, cluster_id="c1"),
-        step(steps.ProtectWorkloads, members=compared),
+        step(steps.ProtectWorkloads, members=compared, is_kubernetes=is_kubernetes),
         step(steps.BuildData, "cp1", bump_revision=1_000_000),
         step(steps.StageData, "cp1"),
         step(TalosCopyData, "cp1"),
@@ -69,6 +70,11 @@ class GatedRun:
         self.warnings = []
         self.observation_seconds = 0
         self.have_workloads_changed = False
+        self.have_holders_changed = False
+        self.has_unconfirmed_locks = False
+        self.step_facts = {"revision": 100}
+        monkeypatch.setattr(gate_module, "have_holders_changed", self._compare_holders)
+        monkeypatch.setattr(gate_module, "has_unconfirmed_locks", lambda _step, _execution: self.has_unconfirmed_locks)
         monkeypatch.setattr(gate_module, "require_disk_space", lambda _: self.events.append("disk"))
         monkeypatch.setattr(gate_module, "is_protection_stale", self._compare_workloads)
         for name in NAMES:
@@ -91,7 +97,7 @@ class GatedRun:
         plan = self.execution.plan
         for plan_step in plan.steps[: plan.steps.index(plan.step(last_id)) + 1]:
             self.recorder.write(EntryKind.INTENT, step=plan_step)
-            self.recorder.write(EntryKind.DONE, step=plan_step, facts={"revision": 100})
+            self.recorder.write(EntryKind.DONE, step=plan_step, facts=self.step_facts)
 
     def admit(self, *step_ids):
         return self.gate.admit([self.execution.plan.step(step_id) for step_id in step_ids])
@@ -120,6 +126,10 @@ class GatedRun:
     def _compare_workloads(self, _step, _execution):
         self.events.append("workloads")
         return self.have_workloads_changed
+
+    def _compare_holders(self, _step, _execution):
+        self.events.append("holders")
+        return self.have_holders_changed
 
 
 @pytest.fixture
@@ -351,6 +361,43 @@ class TestSwitch:
 
         assert len(run.warnings) == is_warned
         assert all("ends at revision 100" in warning and "up to revision 101" in warning for warning in run.warnings)
+
+
+class TestLocks:
+    @pytest.mark.parametrize("have_holders_changed", [False, True])
+    def test_handover_at_the_last_moment_repeats_only_the_new_data(self, run, have_holders_changed):
+        run.step_facts[HOLDERS_FACT] = "digest"
+        run.have_holders_changed = have_holders_changed
+        run.open(rollback_plan(is_kubernetes=False), after=PREPARED)
+        run.stop_members()
+
+        assert run.admit("set-data-aside-cp1") is not have_holders_changed
+        assert run.events == ["observe", "holders"]
+        assert run.stale_steps == ["protect-workloads", "build-data-cp1", "stage-data-cp1"] * have_holders_changed
+
+    def test_are_compared_before_the_switch_if_that_is_the_last_chance(self, run):
+        run.has_unconfirmed_locks = run.have_workloads_changed = True
+        run.open(rollback_plan(is_kubernetes=False), after=PREPARED)
+
+        assert not run.admit("stop-etcd-cp1")
+        assert run.stale_steps == PREPARATION
+
+    def test_are_not_compared_after_old_data_was_moved(self, run):
+        run.step_facts[HOLDERS_FACT] = "digest"
+        run.open(rollback_plan(), after="set-data-aside-cp1")
+        run.states = [facts(QuorumStatus.MAY_RETURN, MemberVerdict.WIPED, DOWN, DOWN)]
+        assert run.admit("stop-etcd-cp2")
+
+        assert run.admit("set-data-aside-cp2")
+        assert "holders" not in run.events
+
+    def test_nothing_is_compared_without_kubernetes_or_leases(self, run):
+        run.open(rollback_plan(is_kubernetes=False), after=PREPARED)
+
+        run.stop_members()
+
+        assert run.admit("set-data-aside-cp1")
+        assert run.events == ["observe"]
 
 
 class TestAfterTheStop:

@@ -19,12 +19,15 @@ from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated, upgrade_rule
 from etcd_dr.domain.health.membership import membership_advice
+from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.health.upgrade_facts import DATABASE_MEMBERSHIP_SINCE, UpgradeFacts
+from etcd_dr.domain.members import v2_keys
 from etcd_dr.domain.members.cluster_view import ListedMember
 from etcd_dr.domain.nodes.advice import PlatformAdvice
 from etcd_dr.domain.nodes.releases import format_minor, parse_minor
 from etcd_dr.domain.nodes.removed_settings import serves_v2
 from etcd_dr.domain.snapshots.manifest import Manifest
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
 from etcd_dr.hints import ShellCommand, hint
 
@@ -291,6 +294,29 @@ def all_databases_repaired(check: ClusterCheck, *, since: datetime) -> bool:
         return bool(version and version.repairs_member_list and started_at and started_at > since.timestamp())
 
     return all(map(is_repaired, check.view.listed))
+
+
+_V2_KEYS = FindingCode(
+    v2_keys.V2_KEYS,
+    "warning",
+    "The cluster has keys in the v2 API. No snapshot contains them, and a restore or rebuild discards them.",
+    "Move the clients to the v3 API, and export the keys until then. See `etcd-dr docs protect-other-clients`.",
+    "The members' `/v2/keys` listing. For the readiness, the same listing at the time of the snapshot.",
+)
+
+
+@rule.cluster(_V2_KEYS)
+def uncovered_v2_keys(check: ClusterCheck) -> Iterator[RuleMatch]:
+    listings = (endpoint.http.v2_paths.value for endpoint, _ in check.view.statuses)
+    if paths := next(filter(None, listings), None):
+        evidence = {"paths": comma_separated(paths)}
+        yield RuleMatch(v2_keys.NOT_COVERED, v2_keys.MIGRATION_HINT, evidence=evidence)
+
+
+@rule.restore_source(_V2_KEYS)
+def v2_keys_missing_from_source(_facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]:
+    if source.manifest.has_v2_keys:
+        yield RuleMatch(v2_keys.NOT_COVERED, v2_keys.MIGRATION_HINT)
 
 
 _V2_CONTENT = FindingCode(

@@ -18,7 +18,7 @@ from datetime import timedelta
 from etcd_dr.domain.clock_skew import format_time_ago, is_in_future, time_since
 from etcd_dr.domain.copies.lag import MAX_COPY_LAG
 from etcd_dr.domain.findings import Finding, FindingCode, Severity
-from etcd_dr.domain.health.findings import copies, rule, store
+from etcd_dr.domain.health.findings import copies, member_files, rule, store
 from etcd_dr.domain.health.findings.rule import Rule, RuleMatch
 from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.members.quorum import QuorumVerdict
@@ -836,6 +836,7 @@ ORDERED_RULES: tuple[Rule, ...] = (
     lost_quorum,
     fallback_to_older_snapshot,
     deleted_keys,
+    member_files.v2_keys_missing_from_source,
     store.future_timestamp,
     no_schedule,
     store.stale_snapshot,

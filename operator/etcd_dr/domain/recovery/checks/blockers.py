@@ -13,6 +13,7 @@ from datetime import datetime
 
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.members.v2_keys import V2_KEYS
 from etcd_dr.domain.nodes.environment import ENCRYPTION_FLAG_REMOVED, ENCRYPTION_KEYS_MISSING, EnvironmentDifference
 from etcd_dr.domain.nodes.kubelet_crashes import crash_hint
 from etcd_dr.domain.nodes.report import NodeReport, UnmetNeeds
@@ -43,9 +44,10 @@ _CODES_BY_REPAIR: Mapping[str, tuple[str, ...]] = {
 
 def ignorable_checks() -> frozenset[str]:
     """Return the values of `--ignore-check`. They are the same on every platform."""
-    shared = frozenset({_PROGRAMS, _READ_ONLY, _IMAGES, ETCD_SETTINGS, DATA_DESTRUCTION_CHECK, *_UNREADABLE_DATA})
+    shared = frozenset({_PROGRAMS, _READ_ONLY, _IMAGES, ETCD_SETTINGS, DATA_DESTRUCTION_CHECK, V2_KEYS})
     platform_rules = map(CheckRules.for_platform, PLATFORM_PACKAGES)
     return shared.union(
+        _UNREADABLE_DATA,
         *_CODES_BY_REPAIR.values(),
         *(rules.checked_findings | rules.blocking_differences | rules.blocking_checks for rules in platform_rules),
     )

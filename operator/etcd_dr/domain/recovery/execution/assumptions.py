@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from etcd_dr.domain.cluster import quorum_size
+from etcd_dr.domain.members.v2_keys import V2_KEYS
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
@@ -61,6 +62,7 @@ class AssumptionCheck:
                 *self._regained_quorum(),
                 *self._returned_members(),
                 *self._new_writes(),
+                *self._new_v2_keys(),
                 *self._added_members(),
                 *self._removed_members(),
                 *self._missing_sources(),
@@ -184,6 +186,13 @@ class AssumptionCheck:
                     f"member {planned.name} has reached revision {now.revision}, but the plan accounts only for the "
                     f"writes up to revision {limit}"
                 )
+
+    def _new_v2_keys(self) -> Iterator[str]:
+        """Detect keys whose loss the user has not accepted. Writes through the v2 API do not change the revision."""
+        if V2_KEYS in self._plan.ignored_checks or any(member.has_v2_keys for member in self._planned.members):
+            return
+        if names := [now.name for _, now in self._pairs_with_old_data if now.has_v2_keys]:
+            yield f"member {names[0]} has keys in the v2 API, which the recovery would discard"
 
     def _source_revision(self, source: FetchSurvivor) -> int:
         """Return the revision of the data that a rebuild keeps."""

@@ -72,8 +72,9 @@ class FollowUpRules:
                 yield restart_kubelets_task(ShellCommand("timeout 60 systemctl restart kubelet"))
         elif not controls_clients and not assessment.kubernetes.has_data:
             yield (
-                "Restart all clients that watch this etcd cluster. The recovery stopped no client, and existing "
-                "watches fail with 'required revision has been compacted'."
+                "Check the clients that watch this etcd cluster. Their watches fail with 'required revision has been "
+                "compacted'. Restart any client that does not then read its keys again. See "
+                "`etcd-dr docs protect-other-clients/watchers`."
             )
 
     def stores_kubernetes(self, assessment: Assessment) -> bool:

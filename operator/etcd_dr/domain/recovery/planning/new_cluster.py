@@ -223,7 +223,8 @@ class NewClusterSpec:
     stale_address_keys: tuple[str, ...] = ()
     files_snapshot_id: str = ""
     control_plane_endpoint: str = ""
-    reverts_workloads: bool = False
+    is_kubernetes: bool = False
+    source_cluster_id: str = ""
     is_exact: bool = False
     late_nodes: frozenset[str] = frozenset()
 
@@ -342,9 +343,16 @@ def add_safety_snapshot(plan: StepList, spec: NewClusterSpec) -> None:
 
 
 def add_protection_step(plan: StepList, spec: NewClusterSpec) -> None:
-    if spec.reverts_workloads:
+    if spec.survivor is None:
         nodes = writers_by_node(plan.assessment, spec.membership)
-        plan.add(steps.ProtectWorkloads, **protection_fields(plan.assessment, nodes, is_exact=spec.is_exact))
+        fields = protection_fields(
+            plan.assessment,
+            nodes,
+            is_exact=spec.is_exact,
+            is_kubernetes=spec.is_kubernetes,
+            source_cluster_id=spec.source_cluster_id,
+        )
+        plan.add(steps.ProtectWorkloads, **fields)
 
 
 def _required_local_bytes(assessment: Assessment, spec: NewClusterSpec) -> int:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
+from etcd_dr.domain.clients.summary import MANUAL
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
@@ -215,7 +216,8 @@ def _rebuild_candidate(
             loss=_UNKNOWN_LOSS,
             manual_steps=tuple(stop_instructions) if assessment.quorum is QuorumStatus.LOST_FOR_GOOD else (),
         )
-    loss = rebuild_loss(assessment, survivor, writes_missing_on(assessment, situation.snapshots, survivor))
+    missing = writes_missing_on(assessment, situation.snapshots, survivor)
+    loss = rebuild_loss(assessment, survivor, missing)
     preconditions = old_cluster_preconditions + choice.preconditions
     regression = assessment.regression
     if regression is None and _has_start_failed(situation):
@@ -233,6 +235,7 @@ def _rebuild_candidate(
         first=preconditions,
         reasons=_flatten_nonempty(
             choice.reasons,
+            _describe_lock_risk(situation, survivor, is_behind=bool(missing.at_least)),
             unreadable_member_notes(choice),
             _compare_with_store(assessment, survivor, snapshot_choice),
             (situation.rebuild_compatibility.note, describe_histories(assessment)),
@@ -240,6 +243,16 @@ def _rebuild_candidate(
         ),
         loss=with_diverged_data(loss, assessment),
     )
+
+
+def _describe_lock_risk(
+    situation: RecoverySituation, survivor: MemberAssessment, *, is_behind: bool
+) -> tuple[str, ...]:
+    """Warn if the survivor is known to lag, or may have stopped long before the other members."""
+    follow_up = PlanningRules.for_platform(situation.assessment.platform).follow_up
+    if (survivor.is_live and not is_behind) or follow_up.stores_kubernetes(situation.assessment):
+        return ()
+    return (f"if {survivor.name} has missed a handover, a lock returns to its former holder. {MANUAL}",)
 
 
 def _confirm_rebuild(options: PlanOptions, source: MemberAssessment, *, because: str) -> Preconditions:

@@ -50,6 +50,7 @@ from etcd_dr.domain.recovery.planning.replacement import (
 )
 from etcd_dr.domain.recovery.planning.situation import RecoverySituation
 from etcd_dr.domain.recovery.planning.source_choice import snapshot_source, survivor_source
+from etcd_dr.domain.recovery.planning.v2_plan import v2_differences, with_v2_loss
 from etcd_dr.domain.recovery.steps import (
     FenceWriters,
     PlanStep,
@@ -91,7 +92,8 @@ def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:
     marked = [_with_store_warning(candidate, assessment.store_ownership) for candidate in marked]
     marked = [with_distribution_steps(candidate, assessment) for candidate in marked]
     marked = [rules.with_warnings(candidate, assessment) for candidate in marked]
-    return sort_candidates((_with_total_loss(candidate, assessment) for candidate in marked), situation)
+    ordered = sort_candidates((_with_total_loss(candidate, assessment) for candidate in marked), situation)
+    return tuple(with_v2_loss(candidate, assessment) for candidate in ordered)
 
 
 def _block_if_uncertain(candidate: Candidate, assessment: Assessment) -> Candidate:
@@ -445,6 +447,9 @@ def build_plan(
             ),
         ),
         statements=dict(assessment.declarations),
+        surroundings=tuple(v2_differences(assessment, next(reversed(situation.snapshots), None)))
+        if new_cluster
+        else (),
         new_machines=new_machines,
         is_store_foreign=is_store_foreign,
         ignored_checks=situation.options.ignored_checks,
@@ -533,6 +538,7 @@ def _define_new_cluster(
         else (),
         files_snapshot_id=str(find_files_snapshot(snapshot, snapshots).id) if snapshot and planned.founder else "",
         control_plane_endpoint=situation.options.control_plane_endpoint,
-        reverts_workloads=survivor is None and snapshot is not None and not has_only_plain_keys(snapshot),
+        is_kubernetes=snapshot is not None and not has_only_plain_keys(snapshot),
+        source_cluster_id=(snapshot.manifest.source.cluster_id or "") if snapshot is not None else "",
         is_exact=situation.options.exact,
     )

@@ -1,4 +1,4 @@
-"""Adds the protection of workloads to a plan, and decides when their consequences need the user's consent."""
+"""Adds the protection of workloads and locks to a plan, and decides when their consequences need the user's consent."""
 
 from __future__ import annotations
 
@@ -6,20 +6,27 @@ import shlex
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from etcd_dr.domain.clients.impact import ClientImpact
+from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.nodes.discovery import hosts_of
 from etcd_dr.domain.nodes.node_objects import MachineName
-from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
+from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.data_loss.discarded_writes import DiscardedWrites
 from etcd_dr.domain.recovery.execution.journal import MAX_PLAN_BYTES
 from etcd_dr.domain.recovery.plan import Plan, api_server_nodes
-from etcd_dr.domain.recovery.steps import ComparedMember, ProtectWorkloads
+from etcd_dr.domain.recovery.steps import ComparedMember, Preflight, ProtectWorkloads, StopEtcd
+from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
 from etcd_dr.domain.workloads.impact import DATA_DESTRUCTION_CHECK, AffectedObject, EffectCode, WorkloadImpact
 from etcd_dr.domain.workloads.summary import format_objects
 from etcd_dr.errors import CheckFailed, RecoveryError
 from etcd_dr.hints import ShellCommand, hint
 
+_MAX_COMPARED_BYTES = 100_000_000  # This takes 8 s over a 100 Mbit/s link.
 
-def protection_fields(assessment: Assessment, nodes: Iterable[str], *, is_exact: bool) -> dict[str, Any]:
+
+def protection_fields(
+    assessment: Assessment, nodes: Iterable[str], *, is_exact: bool, is_kubernetes: bool, source_cluster_id: str
+) -> dict[str, Any]:
     """Return the fields of `ProtectWorkloads`. `nodes` are those on which the recovery starts etcd clients."""
     members = {member.node: member for member in assessment.members}
     control_plane = [
@@ -28,40 +35,75 @@ def protection_fields(assessment: Assessment, nodes: Iterable[str], *, is_exact:
         else MachineName(name=node, addresses=())
         for node in api_server_nodes(assessment, nodes)
     ]
-    fields = {"members": _compared_members(assessment), "control_plane": control_plane, "is_exact": is_exact}
+    cluster_id = format_etcd_id(assessment.cluster_id) if assessment.cluster_id is not None else ""
+    fields = {
+        "members": _compared_members(assessment),
+        "serving_member": _serving_member(assessment),
+        "control_plane": control_plane,
+        "is_exact": is_exact,
+        "is_kubernetes": is_kubernetes,
+        "follows_recovery": bool(source_cluster_id and cluster_id) and source_cluster_id != cluster_id,
+    }
+    if not is_kubernetes:
+        title = "record the holders of locks" if is_exact else "keep locks with their holders"
+        return fields | {"title": title, "why": "a client that finds its old lock acts as the holder again"}
     return fields | ({"title": "record the effects on workloads"} if is_exact else {})
 
 
 def _compared_members(assessment: Assessment) -> list[ComparedMember]:
     """Followers come first, because a snapshot adds load to its member."""
-    compared = []
-    for member in sorted(assessment.members, key=lambda member: member.is_leader):
-        if not member.has_cluster_data or member.is_rebootstrapped or member.revision is None:
-            continue
-        can_stream = member.is_live and not (member.data is not None and member.data.is_lost_on_exit)
-        is_serving = assessment.has_quorum and member.verdict is MemberVerdict.HEALTHY
-        compared.append(
-            ComparedMember(
-                name=member.name,
-                node=member.node,
-                endpoint=member.endpoint if can_stream else "",
-                revision=member.revision,
-                is_current=is_serving and assessment.regression is None,
-            )
-        )
-    return compared
+    return [
+        _compared_member(member, is_current=_is_current(member, assessment))
+        for member in sorted(assessment.members, key=lambda member: member.is_leader)
+        if member.has_cluster_data and not member.is_rebootstrapped and member.revision is not None
+    ]
 
 
-def with_comparison(plan: Plan, impact: WorkloadImpact, discarded: DiscardedWrites, *, advice: str) -> Plan:
+def _serving_member(assessment: Assessment) -> ComparedMember | None:
+    if any(_is_current(member, assessment) for member in assessment.members):
+        return None
+    verdicts = (MemberVerdict.HEALTHY, MemberVerdict.FOREIGN)
+    serving = (member for member in assessment.members if member.is_live and member.verdict in verdicts)
+    member = max(serving, key=lambda member: member.revision or 0, default=None)
+    if member is None or (member.revision or 0) <= INITIAL_REVISION:
+        return None
+    return _compared_member(member, is_current=True)
+
+
+def _is_current(member: MemberAssessment, assessment: Assessment) -> bool:
+    return assessment.has_quorum and member.verdict is MemberVerdict.HEALTHY and assessment.regression is None
+
+
+def _compared_member(member: MemberAssessment, *, is_current: bool) -> ComparedMember:
+    can_stream = member.is_live and not (member.data is not None and member.data.is_lost_on_exit)
+    return ComparedMember(
+        name=member.name,
+        node=member.node,
+        endpoint=member.endpoint if can_stream else "",
+        revision=member.revision or 0,
+        is_current=is_current,
+    )
+
+
+def can_compare_after_stop(plan: Plan) -> bool:
+    """Return whether the plan stops etcd, and the members' final data is small enough to be read during the downtime."""
+    is_small = all(step.database_bytes <= _MAX_COMPARED_BYTES for step in plan.steps if isinstance(step, Preflight))
+    return is_small and any(isinstance(step, StopEtcd) for step in plan.steps)
+
+
+def with_comparison(
+    plan: Plan, impact: WorkloadImpact, clients: ClientImpact, discarded: DiscardedWrites | None, *, advice: str
+) -> Plan:
     reasons = (*plan.chosen.reasons, *filter(None, [advice]))
     chosen = plan.chosen.model_copy(update={"given_up": discarded, "reasons": reasons})
-    workloads = impact.limited_to(MAX_PLAN_BYTES // 4) if plan.protection_step is not None else None
-    return plan.model_copy(update={"chosen": chosen, "workloads": workloads})
+    workloads = impact.limited_to(MAX_PLAN_BYTES // 4) if plan.restores_kubernetes else None
+    affected = clients if clients.may_have_leases or clients.changed else None
+    return plan.model_copy(update={"chosen": chosen, "workloads": workloads, "clients": affected})
 
 
 def partial_restore_hint(plan: Plan, discarded: DiscardedWrites) -> str:
     deletions = [row for row in discarded.kinds if row.comes_back]
-    if deletions and plan.protection_step is None:
+    if deletions and not plan.restores_kubernetes:
         return hint(
             "you can restore deleted keys without rolling back the rest of the cluster:",
             ShellCommand("etcd-dr keys restore --prefix PREFIX --before-deletion"),
@@ -103,6 +145,16 @@ def require_confirmed_impact(plan: Plan, actual: WorkloadImpact) -> None:
         edits = [edit for edit in confirmed.edits if _subjects([edit]) <= missing]
         raise RecoveryError(
             f"cannot make the confirmed changes to {format_objects(edits)}: {actual.notes[0]}",
+            next_step="No data was replaced. If the cause persists, abort the recovery and start again.",
+        )
+
+
+def require_confirmed_holders(plan: Plan, actual: ClientImpact) -> None:
+    """Raise an error if locks would return to their former holders, because the confirmed state is now unreadable."""
+    confirmed = plan.clients or ClientImpact()
+    if confirmed.has_edits and actual.notes and actual.compared_with != confirmed.compared_with:
+        raise RecoveryError(
+            f"cannot keep the locks with their current holders: {actual.notes[0]}",
             next_step="No data was replaced. If the cause persists, abort the recovery and start again.",
         )
 

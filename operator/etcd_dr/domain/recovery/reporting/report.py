@@ -16,7 +16,10 @@ from typing import Literal
 
 from pydantic import AwareDatetime, Field
 
+from etcd_dr.domain.clients import summary as client_summary
+from etcd_dr.domain.clients.impact import ClientImpact
 from etcd_dr.domain.cluster import quorum_size
+from etcd_dr.domain.members.v2_keys import V2_KEYS
 from etcd_dr.domain.nodes.environment import reset_passwords_hint
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.checks.version_advice import (
@@ -81,6 +84,7 @@ _FACT_LABELS = {
 _TASK_FACTS = ("clients_to_reconnect", "closed_webhooks", "webhooks_to_relax", "webhooks_to_restore")
 """These facts are listed as manual steps, because their commands do not fit in a table."""
 _DIFFERENCE_TASKS = {
+    V2_KEYS: "Create the keys of the v2 API again.",
     VERSION_DIFFERS: "Make the versions of the control plane and the restored data consistent.",
     KUBELET_VERSION: "Downgrade the kubelets that are newer than the API server.",
     KUBELET_CONFIGURATION: "Check the kubelet settings that have changed since the restore point.",
@@ -118,6 +122,7 @@ class RecoveryReport(RecoveryRecord):
     - `safety_snapshot` describes the snapshot of the discarded data, and is empty if none was taken.
     - `still_out` lists the members that a finished recovery did not restore.
     - `workloads` is None unless Kubernetes data was restored from a backup.
+    - `clients` is None unless a restore has affected keys outside Kubernetes.
     - `afterwards` has the manual steps that this cluster needs, and `advice` has those that it may need.
     """
 
@@ -146,6 +151,7 @@ class RecoveryReport(RecoveryRecord):
     safety_copies: dict[str, str]
     still_out: tuple[str, ...] = ()
     workloads: WorkloadImpact | None = None
+    clients: ClientImpact | None = None
     afterwards: tuple[str, ...]
     advice: tuple[str, ...] = ()
     timeline: tuple[TimelineEntry, ...]
@@ -173,8 +179,12 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     compared = results.of(ProtectWorkloads).get("workloads")
     is_aborted = progress.state in (RecoveryState.ABORTING, RecoveryState.ABORTED)
     workloads = WorkloadImpact.model_validate_json(str(compared)) if compared and not is_aborted else None
+    compared = results.of(ProtectWorkloads).get("clients")
+    clients = ClientImpact.model_validate_json(str(compared)) if compared else plan.clients
+    clients = None if is_aborted else clients
 
     follow_up = [
+        *(client_summary.follow_up_tasks(clients) if clients is not None else ()),
         *unrecovered_member_advice(plan, unrecovered, results.of(AwaitCluster) | verification | joined),
         *rules.urgent_tasks(kubernetes),
         *rules.endpoint_tasks(results),
@@ -232,6 +242,7 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
         safety_copies=results.by_node("copy", CopyDataStep),
         still_out=tuple(member.name or member.node for member in unrecovered),
         workloads=workloads,
+        clients=clients,
         afterwards=tuple(follow_up),
         advice=() if is_aborted else tuple(advice),
         timeline=tuple(
@@ -382,6 +393,7 @@ def report_markdown(report: RecoveryReport, complete_command: Callable[[str], st
         _format_list("## Remaining manual steps", report.afterwards, complete_command),
         _format_list("## General advice", report.advice, complete_command),
         markdown_section(report.workloads) if report.workloads is not None else "",
+        *(client_summary.markdown_sections(report.clients) if report.clients is not None else ()),
         "## Timeline\n\n| Time (UTC) | Event | Step | Seconds | Detail |\n| --- | --- | --- | ---: | --- |\n"
         + "\n".join(_timeline_row(entry) for entry in report.timeline),
     ]

@@ -27,7 +27,7 @@ from etcd_dr.workflows.recovery.checks.prerequisites import check_prerequisites
 from etcd_dr.workflows.recovery.dialog import PlanningDialog, RestoreRequest
 from etcd_dr.workflows.recovery.execution.read_only_steps import CheckRun
 from etcd_dr.workflows.recovery.method_selection import Selection
-from etcd_dr.workflows.recovery.planning.workload_preview import needs_preview, preview_workloads
+from etcd_dr.workflows.recovery.planning.workload_preview import preview_workloads
 from etcd_dr.workflows.recovery.session import RecoverySession
 from etcd_dr.workflows.recovery.steps import source_data
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
@@ -139,9 +139,9 @@ def check_plan(
 
 
 def add_consequences(selection: Selection, plan: Plan, checked: CheckedSteps, dialog: PlanningDialog) -> Plan:
-    """Return the plan with its consequences for workloads. They are not a check, because they are never a fault."""
+    """Return the plan with its consequences. They are not a check, because they are never a fault."""
     options = selection.choice.options
-    if checked.download_id not in checked.entries or not needs_preview(plan, options):
+    if checked.download_id not in checked.entries:
         return plan
     with dialog.waiting_for("compare the restore point with the newest state"):
         ports = selection.session.ports()

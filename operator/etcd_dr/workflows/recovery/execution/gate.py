@@ -5,7 +5,7 @@ The gate checks the plan's assumptions (`domain/recovery/execution/assumptions.p
 1. Before the recovery starts, and whenever it is resumed before the recovered cluster has been verified.
 2. Immediately before the first step that changes the cluster, and before the first that stops or replaces something.
 3. After the members have stopped, and before their data is moved. This check counts toward the downtime, so it reads
-   only their data directories. The other checks use the assessment that made the plan.
+   only their data directories, and a small database with locks. The other checks use the assessment that made the plan.
 
 After a harmless change, the gate marks the stale parts of the preparation in the journal, and the executor repeats them.
 """
@@ -26,6 +26,7 @@ from etcd_dr.domain.recovery.steps import (
     CopyDataStep,
     Disruption,
     PlanStep,
+    ProtectWorkloads,
     StageData,
     StopEtcd,
     TakeSnapshot,
@@ -38,7 +39,12 @@ from etcd_dr.workflows.recovery.steps.data_directories import MIN_REVISION_FACT,
 from etcd_dr.workflows.recovery.steps.disk_budget import require_disk_space
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.steps.platform import target_cluster_id
-from etcd_dr.workflows.recovery.steps.workload_step import is_protection_stale
+from etcd_dr.workflows.recovery.steps.workload_step import (
+    HOLDERS_FACT,
+    has_unconfirmed_locks,
+    have_holders_changed,
+    is_protection_stale,
+)
 
 ReadPlanFacts = Callable[[], PlanFacts]
 _GRACE_SECONDS = 10.0
@@ -47,6 +53,7 @@ _MIN_OBSERVATIONS = 2  # A single observation can outlast the grace period if a 
 _POLL_INTERVAL_SECONDS = 1.0
 _REVISION_MARGIN = MIN_BUMP // 2
 """The number of writes that a running cluster can accept before it stops, without overtaking the new data."""
+_DATA_PREPARATION = ProtectWorkloads | UploadSource | BuildData | StageData
 
 
 class Gate:
@@ -112,7 +119,7 @@ class Gate:
         if not self._is_observation_current:
             self._observe()
         if is_stale:
-            self._repeat_preparation(PlanStep, "the workloads have changed")
+            self._repeat_preparation(PlanStep, "the workloads or locks have changed")
         is_stale |= self._raise_bump(self._current, margin=_REVISION_MARGIN)
         if is_stale:
             require_disk_space(self._execution)
@@ -136,7 +143,10 @@ class Gate:
         for member in final.members:
             if member.revision is not None and member.data == execution.plan.facts.cluster_id:
                 execution.final_revisions[member.node] = member.revision
-        return not self._raise_bump(final, margin=0)
+        has_lock_moved = self._has_lock_moved()
+        if has_lock_moved:
+            self._repeat_preparation(_DATA_PREPARATION, "a lock has changed hands")
+        return not self._raise_bump(final, margin=0) and not has_lock_moved
 
     def _observe(self) -> None:
         clock = self._execution.context.clock
@@ -175,11 +185,22 @@ class Gate:
         step = execution.plan.protection_step
         if step is None or self._has_compared_workloads or step not in execution.position.done:
             return False
-        if not execution.position.will_remove_data or not any(member.is_current for member in step.members):
+        has_workloads = step.is_kubernetes and any(member.is_current for member in step.members)
+        if not execution.position.will_remove_data or not (has_workloads or has_unconfirmed_locks(step, execution)):
             return False
         self._has_compared_workloads = True
         self._is_observation_current = False
         return is_protection_stale(step, execution)
+
+    def _has_lock_moved(self) -> bool:
+        """Compare the locks with the stopped members' data, because they can change hands until the last moment."""
+        execution = self._execution
+        step = execution.plan.protection_step
+        if step is None or HOLDERS_FACT not in (execution.facts_of(ProtectWorkloads) or {}):
+            return False
+        if any(started.removes_data for started in execution.position.started):
+            return False
+        return have_holders_changed(step, execution)
 
     def _repeat_preparation(self, step_type: type[PlanStep] | UnionType, reason: str) -> None:
         started = self._execution.position.started

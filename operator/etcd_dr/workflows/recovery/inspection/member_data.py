@@ -12,6 +12,9 @@ from functools import partial
 from typing import TypeVar
 
 from etcd_dr.concurrency import run_all
+from etcd_dr.domain.members.observation import NOT_PROBED, ProbeResult
+from etcd_dr.domain.members.v2_keys import top_level_paths
+from etcd_dr.domain.nodes.removed_settings import serves_v2
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     AssessmentInput,
@@ -22,7 +25,7 @@ from etcd_dr.domain.recovery.assessment import (
 from etcd_dr.domain.recovery.inspection.shared_history import plan_record_reads
 from etcd_dr.domain.recovery.record_samples import RecordSample, missing_revisions
 from etcd_dr.domain.wal_position import WalPosition
-from etcd_dr.errors import ConfigError, NodeError
+from etcd_dr.errors import ConfigError, Failure, NodeError
 from etcd_dr.ports.control_plane import ComparableNode, InspectableControlPlane
 
 ReadRecords = Callable[[Collection[int]], RecordSample]
@@ -36,7 +39,7 @@ _READ_TIMEOUT_SECONDS = 60.0
 def read_member_data(
     control_plane: InspectableControlPlane, inputs: AssessmentInput, assessment: Assessment
 ) -> tuple[NodeInspection, ...]:
-    """Return the node inspections, with the record samples and WAL positions that the assessment needs."""
+    """Return the node inspections, with the record samples, WAL positions and v2 keys that the assessment needs."""
     inspected = {inspection.node for inspection in inputs.inspections if inspection.data is not None}
     nodes = {
         node.name: node for node in control_plane.nodes if node.name in inspected and isinstance(node, ComparableNode)
@@ -47,8 +50,14 @@ def read_member_data(
         assessment,
     )
     positions = _read_wal_positions(nodes, assessment)
+    v2_paths = _read_v2_paths(nodes, assessment)
     return tuple(
-        replace(inspection, records=samples.get(inspection.node, {}), wal=positions.get(inspection.node))
+        replace(
+            inspection,
+            records=samples.get(inspection.node, {}),
+            wal=positions.get(inspection.node),
+            v2_paths=v2_paths.get(inspection.node, NOT_PROBED),
+        )
         for inspection in inputs.inspections
     )
 
@@ -83,6 +92,24 @@ def _read_wal_positions(nodes: Mapping[str, ComparableNode], assessment: Assessm
         return node.read_wal_position(applied_index=applied_index, deadline=_READ_TIMEOUT_SECONDS)
 
     return _read_concurrently(nodes, {member.node: member.applied_index or 0 for member in members}, read)
+
+
+def _read_v2_paths(
+    nodes: Mapping[str, ComparableNode], assessment: Assessment
+) -> dict[str, ProbeResult[tuple[str, ...]]]:
+    """Read the files of the members that have the v2 API enabled, but have not listed any keys through it."""
+
+    def read(node: ComparableNode, member: MemberAssessment) -> ProbeResult[tuple[str, ...]]:
+        try:
+            keys = node.read_v2_keys(deadline=_READ_TIMEOUT_SECONDS)
+        except NodeError as error:
+            return ProbeResult.failed(Failure.of(error))
+        # A listing is exact, except that it omits the names that start with an underscore.
+        return ProbeResult(top_level_paths(key for key in keys if "/_" in key or not member.v2_paths.is_known))
+
+    members = [m for m in assessment.members if m.has_data and not m.v2_paths.value]
+    enabled = [m for m in members if m.launch is not None and serves_v2(m.launch.settings_by_source)]
+    return _read_concurrently(nodes, {member.node: member for member in enabled}, read)
 
 
 def _read_concurrently(

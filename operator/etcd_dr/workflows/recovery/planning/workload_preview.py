@@ -7,7 +7,7 @@ from dataclasses import replace
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import PlanOptions
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.planning.workload_plan import partial_restore_hint, protection_fields, with_comparison
+from etcd_dr.domain.recovery.planning.workload_plan import partial_restore_hint, with_comparison
 from etcd_dr.domain.recovery.steps import FetchSnapshot, ProtectWorkloads
 from etcd_dr.errors import Cancelled, EtcdDrError
 from etcd_dr.workflows.journal.store import JournalRecorder
@@ -16,17 +16,13 @@ from etcd_dr.workflows.recovery.steps.disk_budget import fetch_for_preview, rese
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution, RecoveryPorts
 
 
-def needs_preview(plan: Plan, options: PlanOptions) -> bool:
-    """Data other than that of Kubernetes is compared only if the user has selected a restore point."""
-    is_restore = any(isinstance(step, FetchSnapshot) for step in plan.steps)
-    return is_restore and (plan.protection_step is not None or options.selector is not None)
-
-
 def preview_workloads(
     plan: Plan, assessment: Assessment, options: PlanOptions, ports: RecoveryPorts, *, is_fetched: bool = False
 ) -> Plan:
     """Return the plan with its consequences. Unless the restore point `is_fetched`, it is downloaded temporarily."""
-    step = plan.protection_step or ProtectWorkloads(id="", phase=0, **protection_fields(assessment, (), is_exact=True))
+    step = plan.protection_step
+    if step is None:
+        return plan
     try:
         comparison = _compare(step, plan, assessment, replace(ports, no_store_writes=True), is_fetched=is_fetched)
     except Cancelled:
@@ -35,7 +31,8 @@ def preview_workloads(
         comparison = Comparison.failed(plan, error)
     is_rollback = assessment.has_quorum and options.selector is not None and not options.match_snapshot_version
     advice = partial_restore_hint(plan, comparison.discarded) if is_rollback else ""
-    return with_comparison(plan, comparison.impact, comparison.discarded, advice=advice)
+    discarded = comparison.discarded if step.is_kubernetes or options.selector is not None else None
+    return with_comparison(plan, comparison.impact, comparison.clients.impact, discarded, advice=advice)
 
 
 def _compare(

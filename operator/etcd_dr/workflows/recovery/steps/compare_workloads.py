@@ -11,22 +11,32 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from datetime import datetime
 
-from etcd_dr import boltdb
-from etcd_dr.boltdb.live_index import LiveIndex, LiveRecordMap, open_index
+from etcd_dr.boltdb.live_index import LiveRecordMap
+from etcd_dr.domain.clients.impact import ClientImpact
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.object_keys import ClusterKeys
 from etcd_dr.domain.recovery.checks.disk_budget import MARGIN_BYTES
 from etcd_dr.domain.recovery.data_loss.discarded_writes import DiscardedWrites, summarize_discarded_writes
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.planning.workload_plan import can_compare_after_stop
 from etcd_dr.domain.recovery.steps import ProtectWorkloads
 from etcd_dr.domain.text import escape_unprintable, format_duration, format_timestamp
 from etcd_dr.domain.workloads.analysis import AnalysisOptions, RecordSelector, analyze, find_clusters, is_same_cluster
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.domain.workloads.states import ComparedRecords
 from etcd_dr.errors import Cancelled, RecoveryError
+from etcd_dr.workflows.recovery.steps.compare_clients import (
+    ClientComparison,
+    IndexedState,
+    StateDifference,
+    compare_clients,
+    examine_leases,
+    open_state,
+)
 from etcd_dr.workflows.recovery.steps.disk_budget import guard_workspace_writes
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.steps.newer_states import NewerState, list_newer_states
+from etcd_dr.workflows.recovery.steps.newer_states import NewerState, list_newer_states, member_state
 from etcd_dr.workflows.recovery.steps.source_data import source_file
 
 _NO_NEWER_STATE = "no newer state is readable, so the changes since the restore point are unknown"
@@ -34,17 +44,21 @@ _NO_NEWER_STATE = "no newer state is readable, so the changes since the restore 
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """`writes` are the edits, as the records of the revision that follows the restore point."""
+    """`writes` are the edits of Kubernetes objects, as the records of the revision that follows the restore point."""
 
     impact: WorkloadImpact
     discarded: DiscardedWrites
+    clients: ClientComparison
     writes: Sequence[KeyVersion] = ()
 
     @classmethod
     def failed(cls, plan: Plan, problem: object) -> Comparison:
         notes = (escape_unprintable(f"unknown, because the comparison failed: {problem}"),)
         since = _restore_time(plan)
-        return cls(WorkloadImpact(notes=notes), DiscardedWrites(since=since, until=since, revisions=0, notes=notes))
+        discarded = DiscardedWrites(since=since, until=since, revisions=0, notes=notes)
+        return cls(
+            WorkloadImpact(notes=notes), discarded, ClientComparison(ClientImpact(is_examined=False, notes=notes))
+        )
 
 
 def compare_workloads(
@@ -55,7 +69,7 @@ def compare_workloads(
     problems: list[str] = []
     with (
         _noting_failure(problems, "cannot examine the restore point"),
-        open_index(source_file(execution), select=selector, stop=execution.context.raise_if_cancelled) as restored,
+        open_state(source_file(execution), select=selector, stop=execution.context.raise_if_cancelled) as restored,
     ):
         return _Comparer(step, execution, restored, selector, reserved_bytes).compare()
     return Comparison.failed(execution.plan, problems[0])
@@ -81,7 +95,7 @@ class _Comparer:
         self,
         step: ProtectWorkloads,
         execution: RecoveryExecution,
-        restored: LiveIndex,
+        restored: IndexedState,
         selector: RecordSelector,
         reserved_bytes: int,
     ) -> None:
@@ -94,10 +108,17 @@ class _Comparer:
         self._size_bytes = execution.workspace.size_bytes(source_file(execution)) or 0
         self._max_seconds = execution.limits.comparison_deadline(self._size_bytes)
         self._expires_at = execution.context.clock.monotonic() + self._max_seconds
-        with boltdb.open_versions(source_file(execution), in_place=False) as versions:
-            self._revision = versions.revision
+        self._revision = restored.versions.revision
+        self._selected = LiveRecordMap(restored.index, restored.index.selected, stop=restored.stop)
+        self._clusters: Sequence[ClusterKeys] = find_clusters(self._selected)
 
     def compare(self) -> Comparison:
+        comparison = self._compare_with_newest()
+        clients = self._compare_with_other_cluster(comparison.clients)
+        impact = clients.impact.model_copy(update={"notes": tuple(dict.fromkeys(self._problems))})
+        return replace(comparison, clients=replace(clients, impact=impact))
+
+    def _compare_with_newest(self) -> Comparison:
         execution = self._execution
         with _noting_failure(self._problems, "cannot search the store for a newer state"):
             for state in list_newer_states(self._step.members, execution, revision=self._revision):
@@ -106,8 +127,22 @@ class _Comparer:
                 if execution.context.clock.monotonic() > self._expires_at:
                     break
         self._problems.append(_NO_NEWER_STATE)
-        records = LiveRecordMap(self._restored, self._restored.selected, stop=execution.context.raise_if_cancelled)
-        return self._analyze(ComparedRecords(records), until=_restore_time(execution.plan), revision=self._revision)
+        clients = examine_leases(self._restored, self._clusters)
+        until = _restore_time(execution.plan)
+        return self._analyze(ComparedRecords(self._selected), clients, until=until, revision=self._revision)
+
+    def _compare_with_other_cluster(self, clients: ClientComparison) -> ClientComparison:
+        """If the clients have taken their locks again in an emptied cluster, it knows the holders best."""
+        if self._step.serving_member is None or not clients.impact.leased:
+            return clients
+        state = member_state(self._step.serving_member, self._execution)
+        with _noting_failure(self._problems, f"not compared with {state.description}"), self._open(state) as newer:
+            if newer.leased_keys(self._clusters).keys:
+                current = self._compare_clients(StateDifference(self._restored, newer), state)
+                if _NO_NEWER_STATE in self._problems:
+                    self._problems.remove(_NO_NEWER_STATE)
+                return replace(current, impact=current.impact.model_copy(update={"changed": clients.impact.changed}))
+        return clients
 
     def _stop(self) -> None:
         context = self._execution.context
@@ -115,7 +150,8 @@ class _Comparer:
         if context.clock.monotonic() > self._expires_at:
             raise RecoveryError(f"the comparison took longer than {format_duration(self._max_seconds)}")
 
-    def _compare_with(self, state: NewerState) -> Comparison:
+    @contextmanager
+    def _open(self, state: NewerState) -> Iterator[IndexedState]:
         execution = self._execution
         with ExitStack() as stack:
             files = stack.enter_context(execution.workspace.open_download(early_copies=()))
@@ -129,23 +165,38 @@ class _Comparer:
                 save(block)
 
             state.download(file, write)
-            newer = stack.enter_context(open_index(file.path, stop=self._stop))
-            old_rows, new_rows = self._restored.missing_from(newer), newer.missing_from(self._restored)
+            yield stack.enter_context(open_state(file.path, stop=self._stop))
+
+    def _compare_with(self, state: NewerState) -> Comparison:
+        with self._open(state) as newer:
+            restored = self._restored.index
+            difference = StateDifference(self._restored, newer)
             records = ComparedRecords(
-                LiveRecordMap(self._restored, self._restored.selected | old_rows, stop=self._stop),
-                LiveRecordMap(newer, new_rows, stop=self._stop),
-                changed=new_rows | old_rows,
+                LiveRecordMap(restored, restored.selected | difference.old_rows, stop=self._stop),
+                LiveRecordMap(newer.index, difference.new_rows, stop=self._stop),
+                changed=difference.new_rows | difference.old_rows,
                 is_current=state.is_current,
             )
-            clusters = find_clusters(records.restored)
-            if clusters and not any(is_same_cluster(records, keys) for keys in clusters):
+            if self._clusters and not any(is_same_cluster(records, keys) for keys in self._clusters):
                 raise RecoveryError("it was emptied, or belongs to another Kubernetes cluster")
-            with boltdb.open_versions(file.path, in_place=False) as versions:
-                comparison = self._analyze(records, until=state.at, revision=versions.revision)
+            clients = self._compare_clients(difference, state)
+            comparison = self._analyze(records, clients, until=state.at, revision=newer.versions.revision)
         source = {"compared_with": state.description, "source_flags": state.flags}
         return replace(comparison, impact=comparison.impact.model_copy(update=source))
 
-    def _analyze(self, records: ComparedRecords, *, until: datetime, revision: int) -> Comparison:
+    def _compare_clients(self, difference: StateDifference, state: NewerState) -> ClientComparison:
+        return compare_clients(
+            difference,
+            self._clusters,
+            description=state.description,
+            has_all_leases=state.has_all_leases and not self._step.follows_recovery,
+            can_be_final=state.is_current and can_compare_after_stop(self._execution.plan),
+            is_exact=self._step.is_exact,
+        )
+
+    def _analyze(
+        self, records: ComparedRecords, clients: ClientComparison, *, until: datetime, revision: int
+    ) -> Comparison:
         step = self._step
         options = AnalysisOptions(
             now=self._execution.context.clock.now(),
@@ -161,8 +212,8 @@ class _Comparer:
             since=since, until=max(since, until), revisions=max(0, revision - self._revision), notes=notes or unlisted
         )
         writes = [self._next_version(key, value, records.restored.get(key)) for key, value in analysis.writes.items()]
-        impact = analysis.impact.model_copy(update={"notes": notes if find_clusters(records.restored) else ()})
-        return Comparison(impact, summarize_discarded_writes(period, records), writes)
+        impact = analysis.impact.model_copy(update={"notes": notes if self._clusters else ()})
+        return Comparison(impact, summarize_discarded_writes(period, records), clients, writes)
 
     def _next_version(self, key: bytes, value: bytes | None, old: KeyVersion | None) -> KeyVersion:
         revision = self._revision + 1

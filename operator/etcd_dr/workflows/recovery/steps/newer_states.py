@@ -33,6 +33,7 @@ class NewerState:
     Attributes:
         download: Fills a file by calling the given function, which enforces the time limit.
         flags: Select the state in `objects restore`, if it is in the store.
+        has_all_leases: False for the change log, which has no record of a lease that has no keys.
     """
 
     description: str
@@ -41,27 +42,31 @@ class NewerState:
     download: Callable[[PartialFile, _Write], object]
     is_current: bool = False
     flags: str = ""
+    has_all_leases: bool = True
 
 
 def list_newer_states(
     members: Sequence[ComparedMember], execution: RecoveryExecution, *, revision: int
 ) -> Iterator[NewerState]:
     """Yield the states after `revision`, newest first. The store is read only if the running cluster is unusable."""
-    now = execution.context.clock.now()
+    # After etcd has stopped, a follower can lack the last writes.
+    newest_first = sorted(members, key=lambda member: -execution.final_revisions.get(member.node, 0))
     states = [
-        NewerState(
-            "the running cluster" if member.is_current else f"the data of member {member.name}",
-            member.revision,
-            now,
-            partial(_download_member, member, execution),
-            is_current=member.is_current,
-        )
-        for member in members
-        if member.is_current or member.revision >= revision
+        member_state(member, execution) for member in newest_first if member.is_current or member.revision >= revision
     ]
     yield from (state for state in states if state.is_current)
     others = [*(state for state in states if not state.is_current), *_stored_states(execution, revision)]
     yield from sorted(others, key=lambda state: -state.revision)
+
+
+def member_state(member: ComparedMember, execution: RecoveryExecution) -> NewerState:
+    return NewerState(
+        "the running cluster" if member.is_current else f"the data of member {member.name}",
+        member.revision,
+        execution.context.clock.now(),
+        partial(_download_member, member, execution),
+        is_current=member.is_current,
+    )
 
 
 def _stored_states(execution: RecoveryExecution, revision: int) -> Iterator[NewerState]:
@@ -79,9 +84,8 @@ def _stored_states(execution: RecoveryExecution, revision: int) -> Iterator[Newe
     end = end_of_log(read_change_log(archive), [snapshot for snapshot in since_restore_point if snapshot.is_verified])
     if end is not None and end.segments and (last := end.segments[-1].name.last) > revision:
         description = f"the change log up to {format_timestamp(end.at)}"
-        yield NewerState(
-            description, last, end.at, partial(_download_stored, end, execution), flags=f"--revision {last}"
-        )
+        download = partial(_download_stored, end, execution)
+        yield NewerState(description, last, end.at, download, flags=f"--revision {last}", has_all_leases=False)
 
 
 def _download_stored(point: RestorePoint, execution: RecoveryExecution, file: PartialFile, write: _Write) -> None:

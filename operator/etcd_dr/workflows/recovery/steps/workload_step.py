@@ -1,18 +1,19 @@
-"""The recovery step that protects workloads, by appending one revision to the verified database.
+"""The recovery step that protects workloads and locks, by appending records to the verified database.
 
 - No client can see the data without the edits, because they precede the data directories. This also holds on Talos,
   where the clients cannot be stopped. An abort discards the edits together with the new cluster.
 - The step compares the states again, because the cluster has kept running since the plan was shown.
 - All members must get the same data, so a repeated step uses the earlier edits unless the gate has marked them stale.
-  They can contain pod specifications, so the journal has them encrypted like a snapshot.
+  They contain values, so the journal has them encrypted like a snapshot.
 """
 
 from __future__ import annotations
 
 import hashlib
 from base64 import b64decode, b64encode
-from collections.abc import Sequence
-from itertools import takewhile
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from itertools import starmap, takewhile
 from pathlib import Path
 
 from pydantic import TypeAdapter
@@ -20,35 +21,63 @@ from pydantic import TypeAdapter
 from etcd_dr import boltdb
 from etcd_dr.boltdb.extending import extend_database, truncate_after_pages
 from etcd_dr.boltdb.records import NewRecords
-from etcd_dr.domain.changes.payload import PayloadWriter, parse_payload
-from etcd_dr.domain.database import KeyVersion
+from etcd_dr.domain.changes.payload import ChangeBatch, PayloadWriter, parse_payload
+from etcd_dr.domain.clients.summary import MANUAL
+from etcd_dr.domain.database import KeyVersion, lease_record
 from etcd_dr.domain.protobuf import encode_field
 from etcd_dr.domain.recovery.execution.journal import MAX_ENTRY_BYTES, STALE_FACT, EntryKind, StepFacts
-from etcd_dr.domain.recovery.planning.workload_plan import endangers_more, require_confirmed_impact
+from etcd_dr.domain.recovery.planning.workload_plan import (
+    endangers_more,
+    require_confirmed_holders,
+    require_confirmed_impact,
+)
 from etcd_dr.domain.recovery.steps import FetchSnapshot, ProtectWorkloads
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.errors import ConfigError, FileUnreadable, RecoveryError, VerificationFailed
+from etcd_dr.hints import hint
+from etcd_dr.workflows.recovery.steps.compare_clients import ClientComparison
 from etcd_dr.workflows.recovery.steps.compare_workloads import compare_workloads
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.steps.source_data import describe_edited_source, is_fetched, source_file
 
+HOLDERS_FACT = "holders_sha256"
+"""The fact that makes the gate compare the locks again after etcd has stopped."""
 _MAX_FACT_BYTES = MAX_ENTRY_BYTES // 3  # An entry has two large facts, which grow when they are encoded.
+_FIRST_LEASED_SUB_REVISION = 1 << 20
+"""Keeps an edit distinct from the old cluster's write at the same revision, which would suggest a common history."""
 
 
 def protect_workloads(step: ProtectWorkloads, execution: RecoveryExecution) -> StepFacts:
     fetched = execution.facts_of(FetchSnapshot) or {}
     facts = execution.recorder.progress.facts.get(step.id)
     if facts is None or _is_marked_stale(step, execution):
-        comparison = compare_workloads(step, execution)
-        require_confirmed_impact(execution.plan, comparison.impact)
-        facts = {"workloads": comparison.impact.limited_to(_MAX_FACT_BYTES).model_dump_json()}
-        if comparison.writes:
-            facts |= _save_edits(comparison.writes, execution)
+        facts = _decide_edits(step, execution)
     if "edits_sha256" not in facts:
         return facts | fetched
-    _append_revision(_load_edits(facts, execution), fetched, execution)
+    _append_edits(_load_edits(facts, execution), fetched, execution)
     return facts | describe_edited_source(execution)
+
+
+def _decide_edits(step: ProtectWorkloads, execution: RecoveryExecution) -> StepFacts:
+    plan = execution.plan
+    protects_locks = plan.clients is not None and plan.clients.may_have_leases  # Only such a plan announces the edits.
+    if not step.is_kubernetes and not protects_locks:
+        return {}
+    comparison = compare_workloads(step, execution)
+    clients = comparison.clients if protects_locks else ClientComparison()
+    facts: StepFacts = {}
+    if step.is_kubernetes:
+        require_confirmed_impact(plan, comparison.impact)
+        facts["workloads"] = comparison.impact.limited_to(_MAX_FACT_BYTES).model_dump_json()
+    if protects_locks:
+        require_confirmed_holders(plan, clients.impact)
+        facts["clients"] = clients.impact.model_dump_json()
+    if clients.holders_digest and clients.impact.leased and not step.is_exact:
+        facts[HOLDERS_FACT] = clients.holders_digest
+    if writes := [*comparison.writes, *clients.writes]:
+        facts |= _save_edits(writes, clients.ttl_seconds, execution)
+    return facts
 
 
 def _is_marked_stale(step: ProtectWorkloads, execution: RecoveryExecution) -> bool:
@@ -56,22 +85,53 @@ def _is_marked_stale(step: ProtectWorkloads, execution: RecoveryExecution) -> bo
     return any(STALE_FACT in entry.facts for entry in takewhile(lambda e: e.kind is not EntryKind.DONE, entries))
 
 
+def has_unconfirmed_locks(step: ProtectWorkloads, execution: RecoveryExecution) -> bool:
+    """Return whether the finished step has found locks that can change hands, and are not compared after the stop."""
+    facts = execution.recorder.progress.facts[step.id]
+    is_serving = step.serving_member is not None or any(member.is_current for member in step.members)
+    return "clients" in facts and HOLDERS_FACT not in facts and is_serving and not step.is_exact
+
+
 def is_protection_stale(step: ProtectWorkloads, execution: RecoveryExecution) -> bool:
-    """Return whether more objects are endangered than when the step ran. Without the edited database, assume so."""
+    """Return whether the edited database needs more edits. Without that database, assume so."""
     if not is_fetched(step, execution):
         return True
-    earlier = WorkloadImpact.model_validate_json(str(execution.recorder.progress.facts[step.id]["workloads"]))
-    return endangers_more(compare_workloads(step, execution).impact, than=earlier)
+    comparison = compare_workloads(step, execution)
+    if comparison.clients.writes and has_unconfirmed_locks(step, execution):
+        return True
+    earlier = execution.recorder.progress.facts[step.id].get("workloads")
+    if earlier is None or not any(member.is_current for member in step.members):
+        return False
+    return endangers_more(comparison.impact, than=WorkloadImpact.model_validate_json(str(earlier)))
+
+
+def have_holders_changed(step: ProtectWorkloads, execution: RecoveryExecution) -> bool:
+    """Compare the locks in the stopped members' data with those that the step has seen."""
+    if not is_fetched(step, execution):
+        return True
+    clients = compare_workloads(step, execution).clients
+    if not clients.holders_digest:  # Failing now would extend the outage.
+        cause = next(iter(clients.impact.notes), "the data has grown too large")
+        execution.ports.warn(
+            hint(f"cannot check whether a lock has changed hands at the last moment: {cause}.", MANUAL)
+        )
+        return False
+    return clients.holders_digest != execution.recorder.progress.facts[step.id][HOLDERS_FACT]
 
 
 def _edits_file(execution: RecoveryExecution) -> Path:
     return execution.workspace.path("source", "edits")
 
 
-def _save_edits(writes: Sequence[KeyVersion], execution: RecoveryExecution) -> StepFacts:
+def _save_edits(
+    writes: Sequence[KeyVersion], ttl_seconds: Mapping[int, int], execution: RecoveryExecution
+) -> StepFacts:
     """Save the edits in the format of the change log, and return the facts with which they can be loaded."""
     writer = PayloadWriter()
-    events = [encode_field(1, 1) * (write.value is None) + encode_field(2, write.to_record()) for write in writes]
+    for lease, seconds in ttl_seconds.items():
+        writer.add_lease(lease, seconds)
+    ordered = sorted(writes, key=lambda write: (write.revision, bool(write.lease)))
+    events = [encode_field(1, 1) * (write.value is None) + encode_field(2, write.to_record()) for write in ordered]
     writer.add_revision(events, received_ms=0)
     payload = writer.payload()
     digest, _ = execution.save(_edits_file(execution), lambda write: write(payload))
@@ -109,15 +169,30 @@ def _load_edits(facts: StepFacts, execution: RecoveryExecution) -> bytes:
     return bytes(payload)
 
 
-def _append_revision(payload: bytes, fetched: StepFacts, execution: RecoveryExecution) -> None:
+def _parse_edits(payload: bytes, *, first_revision: int) -> ChangeBatch:
+    """Return the edits at the revisions that their records state. A deletion states none, and belongs to the first."""
+    edits = parse_payload(payload, first_revision)
+    main = edits.main.copy()
+    marked_sub = edits.marked_sub.copy()
+    for row, version in enumerate(map(KeyVersion.parse, edits.records)):
+        if version.lease:
+            main[row] = version.revision
+            marked_sub[row] = 2 * (_FIRST_LEASED_SUB_REVISION + row)
+    return replace(edits, main=main, marked_sub=marked_sub)
+
+
+def _append_edits(payload: bytes, fetched: StepFacts, execution: RecoveryExecution) -> None:
     path = source_file(execution)
     revision = int(fetched["revision"] or 0)
+    edits = _parse_edits(payload, first_revision=revision + 1)
+    added = dict(starmap(lease_record, edits.leases.items()))
+    buckets = {b"lease": added | dict(boltdb.iter_records(path, b"lease"))} if added else {}
     try:
         with NewRecords(path.parent) as records:
-            records.add(parse_payload(payload, revision + 1))
+            records.add(edits)
             records.seal()
             truncate_after_pages(path)
-            extend_database(path, records)
+            extend_database(path, records, buckets=buckets)
     except OSError as error:
         raise FileUnreadable(
             f"cannot change the database: {error.strerror or error}",

@@ -180,3 +180,23 @@ class TestMemberVersionMixed:
         report = health.report()
 
         assert_no_finding(report.findings, "member.version_mixed")
+
+
+class TestEtcdV2Keys:
+    def test_one_warning_for_all_members(self) -> None:
+        health = HealthCheckBuilder()
+        health.set_v2_paths("m1", "/service")
+        health.set_v2_paths("m2", "/service")
+
+        report = health.report()
+
+        finding = assert_finding(report.findings, "etcd.v2_keys", Severity.WARNING)
+        assert finding.evidence["paths"] == "/service"
+
+    def test_not_reported_for_the_flag_alone(self) -> None:
+        health = HealthCheckBuilder()
+        health.set_v2_paths("m1")
+
+        report = health.report()
+
+        assert_no_finding(report.findings, "etcd.v2_keys")

@@ -1,0 +1,103 @@
+"""The consequences of a restore for clients other than Kubernetes, as they are stored in plans, journals and reports."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from enum import StrEnum
+from itertools import product
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from etcd_dr.domain.clients.leases import LeaseDecision, LeaseState, folder_of
+from etcd_dr.domain.text import escape_unprintable
+
+_MAX_PREFIXES = 20
+_MAX_NAMES = 3
+_MAX_NAME_BYTES = 200
+
+
+class LaterChange(StrEnum):
+    """What has happened to any other key since the restore point."""
+
+    MODIFIED = "modified"
+    CREATED = "created"
+    DELETED = "deleted"
+
+
+class _ClientRecord(BaseModel):
+    model_config = ConfigDict(frozen=True, extra="ignore")
+
+
+class KeyGroup(_ClientRecord):
+    """Keys with the same prefix and the same fate."""
+
+    prefix: str
+    state: str = Field(description="what has happened to the keys since the restore point")
+    follows_newer_state: bool = Field(default=False, description="whether etcd-dr changes the restored data to match")
+    is_data: bool = Field(default=False, description="whether the keys' leases are too long for locks")
+    count: int
+    names: tuple[str, ...] = Field(description="the first few keys, without the prefix")
+
+
+class ClientImpact(_ClientRecord):
+    """The keys outside Kubernetes that have a lease or have changed. Values are never included."""
+
+    compared_with: str = Field(default="", description="the newer state; empty if there is none")
+    is_final: bool = Field(default=False, description="whether the keys are compared again after etcd has stopped")
+    leased: tuple[KeyGroup, ...] = Field(default=(), description="the keys with a lease, ordered by danger")
+    changed: tuple[KeyGroup, ...] = Field(default=(), description="the other changed keys")
+    is_examined: bool = Field(default=True, description="false if not even the restore point could be read")
+    notes: tuple[str, ...] = Field(default=(), description="why the comparison is incomplete")
+
+    @property
+    def may_have_leases(self) -> bool:
+        return bool(self.leased) or not self.is_examined
+
+    @property
+    def has_edits(self) -> bool:
+        return any(group.follows_newer_state for group in self.leased)
+
+    @property
+    def doubtful(self) -> list[KeyGroup]:
+        """The keys that may return to a holder that has lost them."""
+        safe_states = (LeaseState.ACQUIRED, LeaseState.HELD) if self.is_final else (LeaseState.ACQUIRED,)
+        return [g for g in self.leased if g.state not in safe_states and not g.follows_newer_state and not g.is_data]
+
+
+def group_leased_keys(decisions: Iterable[LeaseDecision]) -> tuple[KeyGroup, ...]:
+    keys: dict[tuple[bool, LeaseState, bool], list[bytes]] = defaultdict(list)
+    for decision in decisions:
+        keys[decision.is_data, decision.state, decision.follows_newer_state].append(decision.key)
+    return tuple(
+        group.model_copy(update={"is_data": is_data, "follows_newer_state": follows})
+        for is_data, state, follows in product((False, True), LeaseState, (False, True))
+        for group in group_by_prefix(keys[is_data, state, follows], state=state)
+    )
+
+
+def group_by_prefix(keys: Iterable[bytes], *, state: str) -> Iterator[KeyGroup]:
+    """Group the keys by their folders. If there are too many, the deepest folders with most siblings are merged."""
+    folders: dict[bytes, list[bytes]] = defaultdict(list)
+    for key in keys:
+        folders[folder_of(key)].append(key)
+    while len(folders) > _MAX_PREFIXES:
+        depth = max(folder.count(b"/") for folder in folders)
+        children: dict[bytes, list[bytes]] = defaultdict(list)
+        for folder in (folder for folder in folders if folder.count(b"/") == depth):
+            children[folder_of(folder[:-1])].append(folder)
+        for parent in sorted(children, key=lambda parent: -len(children[parent])):
+            if len(folders) > _MAX_PREFIXES:
+                folders[parent] += (key for folder in children[parent] for key in folders.pop(folder))
+    for prefix, members in sorted(folders.items()):
+        yield KeyGroup(
+            prefix=_as_text(prefix),
+            state=str(state),
+            count=len(members),
+            names=tuple(_as_text(key.removeprefix(prefix)) for key in sorted(members)[:_MAX_NAMES]),
+        )
+
+
+def _as_text(name: bytes) -> str:
+    text = escape_unprintable(name[:_MAX_NAME_BYTES].decode(errors="backslashreplace"))
+    return text + "..." * (len(name) > _MAX_NAME_BYTES)

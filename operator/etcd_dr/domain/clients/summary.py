@@ -1,0 +1,122 @@
+"""Describes the consequences of a restore for clients other than Kubernetes, on the screen and in the report."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from etcd_dr.domain.clients.impact import ClientImpact, KeyGroup, LaterChange
+from etcd_dr.domain.clients.leases import LeaseState
+from etcd_dr.domain.text import format_count
+
+MANUAL = "See `etcd-dr docs protect-other-clients`."
+CHANGES_HEADING = "The restore undoes these later changes"
+_MAX_PREFIXES = 3
+_MAX_CHANGED_PREFIXES = 8
+_STATES: Mapping[str, str] = {
+    LeaseState.CHANGED_HANDS: "Changed hands",
+    LeaseState.UNKNOWN: "May have expired or changed hands",
+    LeaseState.ENDED: "Expired or released",
+    LeaseState.DELETED: "Either released or deleted by mistake",
+    LeaseState.ACQUIRED: "Acquired later",
+    LeaseState.HELD: "Still held",
+}
+_EFFECTS: Mapping[str, str] = {
+    LaterChange.MODIFIED: "reverted",
+    LaterChange.CREATED: "deleted",
+    LaterChange.DELETED: "recreated",
+}
+_EXACT = "If these changes are the mistake that you are undoing, add --exact."
+_DANGER = (
+    "Each restored lease gets a full new lifetime, so a client that has lost a lock can act as its holder again. Before "
+    f"the restore, stop the clients that must not take over, such as standby databases. {MANUAL}"
+)
+
+
+class SummarySection(NamedTuple):
+    heading: str
+    lines: list[str]
+    is_dangerous: bool = False
+
+
+def summary_sections(impact: ClientImpact, *, is_complete: bool = False) -> Iterator[SummarySection]:
+    """Yield nothing if only Kubernetes is affected."""
+    if impact.may_have_leases:
+        lines = [*_leased_lines(impact, limit=None if is_complete else _MAX_PREFIXES)]
+        lines += (note[:1].upper() + note[1:] for note in impact.notes)
+        lines += [_EXACT] if impact.has_edits else []
+        lines += [_DANGER] if impact.doubtful else []
+        comparison = f", compared with {impact.compared_with}" if impact.compared_with else ""
+        yield SummarySection(f"Keys with a lease{comparison}", lines, is_dangerous=bool(impact.doubtful))
+    if impact.changed:
+        lines = [*_changed_lines(impact.changed, limit=None if is_complete else _MAX_CHANGED_PREFIXES)]
+        yield SummarySection(CHANGES_HEADING, lines)
+
+
+def _title(group: KeyGroup, *, is_final: bool) -> str:
+    state = _STATES.get(group.state, group.state)
+    if group.state == LeaseState.ACQUIRED:
+        return f"{state}, and {'stays with its holder' if group.follows_newer_state else 'taken from its holder'}"
+    if group.state == LeaseState.HELD:
+        return "Stays with the same holder" if is_final else "Had the same holder, but may change hands unnoticed"
+    if group.follows_newer_state:
+        is_kept = is_final and group.state == LeaseState.CHANGED_HANDS
+        return f"{state}, and {'stays with its new holder' if is_kept else 'not restored'}"
+    if group.is_data:
+        return f"{state}, and is restored as data because its lease is longer than an hour"
+    is_lost = group.state in (LeaseState.CHANGED_HANDS, LeaseState.ENDED)
+    return f"{state}, but RETURNS TO ITS FORMER HOLDER" if is_lost else f"{state}, and is restored unchanged"
+
+
+def _leased_lines(impact: ClientImpact, *, limit: int | None) -> Iterator[str]:
+    groups_by_title: dict[str, list[KeyGroup]] = defaultdict(list)
+    for group in impact.leased:
+        groups_by_title[_title(group, is_final=impact.is_final)].append(group)
+    for title, members in groups_by_title.items():
+        yield f"{title}: {format_groups(members, limit=limit)}"
+
+
+def format_groups(groups: Sequence[KeyGroup], *, limit: int | None = _MAX_PREFIXES) -> str:
+    text = ", ".join(map(_format_group, groups[:limit]))
+    omitted = sum(group.count for group in groups[limit:]) if limit is not None else 0
+    return f"{text} and {format_count(omitted, 'more key')}" if omitted else text
+
+
+def _format_group(group: KeyGroup) -> str:
+    if group.count == 1:
+        return f"{group.prefix}{group.names[0]}"
+    location = f" under {group.prefix}" if group.prefix else ""
+    return f"{group.count} keys{location} ({_format_names(group)})"
+
+
+def _format_names(group: KeyGroup) -> str:
+    return ", ".join(group.names) + ", ..." * (group.count > len(group.names))
+
+
+def _changed_lines(groups: Iterable[KeyGroup], *, limit: int | None) -> Iterator[str]:
+    groups_by_prefix: dict[str, list[KeyGroup]] = defaultdict(list)
+    for group in groups:
+        groups_by_prefix[group.prefix].append(group)
+    counts = {prefix: sum(group.count for group in members) for prefix, members in groups_by_prefix.items()}
+    prefixes = sorted(counts, key=lambda prefix: (-counts[prefix], prefix))
+    shown = prefixes[:limit]
+    for prefix in shown:
+        effects = (
+            f"{group.count} will be {_EFFECTS.get(group.state, group.state)} ({_format_names(group)})"
+            for group in groups_by_prefix[prefix]
+        )
+        yield f"{prefix or 'Without a prefix'}: {', '.join(effects)}"
+    if omitted := sum(counts[prefix] for prefix in prefixes[len(shown) :]):
+        yield f"{format_count(omitted, 'key')} under other prefixes"
+
+
+def markdown_sections(impact: ClientImpact) -> Iterator[str]:
+    for section in summary_sections(impact, is_complete=True):
+        items = (line.replace("`", "'") for line in section.lines if line not in (_DANGER, _EXACT))
+        yield f"## {section.heading}\n\n" + "\n".join(f"- `{item}`" for item in items)
+
+
+def follow_up_tasks(impact: ClientImpact) -> Iterator[str]:
+    if impact.doubtful:
+        yield f"Check that these keys with a lease have the right holder: {format_groups(impact.doubtful)}. {MANUAL}"
