@@ -1,4 +1,4 @@
-"""What a plan says about the locks and v2 keys of clients other than Kubernetes."""
+"""A plan's warnings about the locks and v2 keys of clients other than Kubernetes."""
 
 from __future__ import annotations
 

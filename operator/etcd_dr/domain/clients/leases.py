@@ -98,7 +98,7 @@ class _History:
 
 
 def is_lock_key(version: KeyVersion) -> bool:
-    """Return whether the key is named like those of etcd's own locks and elections (client/v3/concurrency)."""
+    """Return whether the key ends with its lease ID, as in etcd's own locks and elections (client/v3/concurrency)."""
     return version.key.endswith(b"/%x" % version.lease)
 
 

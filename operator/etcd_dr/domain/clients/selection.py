@@ -1,4 +1,4 @@
-"""Tells the keys of Kubernetes from those of other clients."""
+"""Selects the keys that do not belong to Kubernetes."""
 
 from __future__ import annotations
 
