@@ -254,7 +254,13 @@ class NodeProbe:
             for flag, flag_path in paths_by_flag.items():
                 if flag_path == path and text.strip():
                     certificates.extend(parse_certificates(path, text, flag))
-        return replace(report, files=tuple(files), programs_by_port=programs_by_port, certificates=tuple(certificates))
+        return replace(
+            report,
+            files=tuple(files),
+            paths_by_flag=paths_by_flag,
+            programs_by_port=programs_by_port,
+            certificates=tuple(certificates),
+        )
 
     def _clock_reading(self, text: str) -> ClockReading | None:
         if not text.isdigit() or self._requested_at is None or self._responded_at is None:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from etcd_dr.domain.members.urls import is_loopback, url_host_port
 from etcd_dr.domain.nodes.etcd import LaunchConfig
 
-_WILDCARD_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104 - only compared
+WILDCARD_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104 - only compared
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class ApiServerSetup:
         for url in (*launch.client_urls, *launch.urls("listen-client-urls")):
             host, port = url_host_port(url)
             if self._connects_to(self._hosts(url) | peers, port) or (
-                host in _WILDCARD_ADDRESSES and port in local_ports
+                host in WILDCARD_ADDRESSES and port in local_ports
             ):
                 return True
         return False

@@ -180,6 +180,8 @@ class NodeReport:
     certificates: tuple[HostCertificate, ...] = ()
     files: tuple[PathStatus, ...] = ()
     """The status of the files that the settings of etcd and kube-apiserver refer to."""
+    paths_by_flag: Mapping[str, str] = field(default_factory=dict)
+    """The path in `files` that each flag refers to."""
     signing_keys: frozenset[str] = frozenset()
     """The paths of the CA keys with which kubeadm can renew certificates. It is empty if kubeadm is not installed."""
 
@@ -282,6 +284,10 @@ class NodeReport:
         if not self.expects_etcd_pod or not self.controlled_manifests:
             return ()
         return self.misplaced_manifests.get(self.controlled_manifests[0], ())
+
+    def flags_of(self, path: str) -> frozenset[str]:
+        """Return the flags of etcd and kube-apiserver that refer to a file."""
+        return frozenset(flag for flag, flag_path in self.paths_by_flag.items() if flag_path == path)
 
     def container(self, name: str) -> ContainerStatus | None:
         matches = [container for container in self.containers.value or () if container.name == name]

@@ -1,7 +1,8 @@
 """Rules for member, client and CA certificates, including the certificate files on the nodes.
 
 Expiry thresholds scale with the certificate's lifetime, so that a short-lived certificate does not cause a permanent
-warning. Problems with an unused CA, such as a leftover from a rotation, are reported as `info`.
+warning. Problems with an unused CA, such as a leftover from a rotation, are reported as `info`. An invalid or missing
+file that the node's configuration does not use is a warning.
 """
 
 from __future__ import annotations
@@ -22,19 +23,19 @@ from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
 from etcd_dr.domain.members.observation import Certificate, CertificateRole, Observation
 from etcd_dr.domain.nodes.certificate_chains import is_trusted
 from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
+from etcd_dr.domain.nodes.tls_use import CA_FLAGS, unopened_files, unverified_files, uses_tls
 from etcd_dr.domain.text import format_count, format_duration
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.hints import ShellCommand, hint
 
 _DAY = timedelta(days=1)
 _EXPIRY_WARNING_PERIOD = timedelta(days=30)
-_CA_FLAGS = {
-    "cert-file": "trusted-ca-file",
-    "peer-cert-file": "peer-trusted-ca-file",
-    "etcd-certfile": "trusted-ca-file",  # etcd must trust kube-apiserver's client certificate.
-}
 _URL_FLAGS = {"cert-file": "advertise-client-urls", "peer-cert-file": "initial-advertise-peer-urls"}
 _FILES_CHECK = "The certificates of etcd and kube-apiserver on each node, and those in kubeadm's kubeconfig files."
+
+_UNUSED_HINT = (
+    "Before you enable TLS with this file, replace it. If you do not need it, remove the flag that refers to it."
+)
 
 _APISERVER_CERT_FLAG = "etcd-certfile"
 _PURPOSES = {
@@ -189,8 +190,9 @@ def unreadable(check: ClusterCheck) -> Iterator[RuleMatch]:
 @rule.host(
     FindingCode(
         "cert.expired",
-        "critical",
-        "A certificate has expired. The cluster often keeps working until a member restarts.",
+        "critical, warning",
+        "A certificate has expired. The cluster often keeps working until a member restarts. The severity is `warning` "
+        "if no connection uses the certificate.",
         "Renew the certificates on every node before another member restarts. etcd reloads its certificates "
         "automatically. Restart kube-apiserver after you renew its client certificate.",
         _FILES_CHECK,
@@ -204,6 +206,7 @@ def unreadable(check: ClusterCheck) -> Iterator[RuleMatch]:
     ),
 )
 def file_validity(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
+    unused = _unused_flags(observation, node)
     for certificate in node.certificates:
         expiry = f"{certificate.not_after:%Y-%m-%d %H:%M} UTC"
         remaining = certificate.not_after - observation.taken_at
@@ -225,13 +228,23 @@ def file_validity(observation: HostsObservation, node: NodeReport) -> Iterator[R
                 if remaining < timedelta(0)
                 else f"expires in {format_count(remaining.days, 'day')}, at {expiry}"
             )
+        is_used = any(other.path == certificate.path and other.flag not in unused for other in node.certificates)
         yield RuleMatch(
-            f"{certificate.path} {problem}",
-            _renewal_hint(observation, node, certificate),
+            f"{certificate.path} {problem}" + ("" if is_used else ", but no known connection uses it"),
+            _renewal_hint(observation, node, certificate) if is_used else _UNUSED_HINT,
             evidence={"not_after": f"{certificate.not_after:%Y-%m-%dT%H:%M:%SZ}", "flag": certificate.flag},
             about=certificate.path,
             code="cert.expired" if is_not_yet_valid or remaining < timedelta(0) else "cert.expiring",
+            severity=None if is_used else Severity.WARNING,
         )
+
+
+def _unused_flags(observation: HostsObservation, node: NodeReport) -> frozenset[str]:
+    peer_urls = [url for member in observation.members for url in member.peer_urls]
+    for other in observation.nodes:
+        if other.etcd is not None:
+            peer_urls += other.etcd.urls("initial-advertise-peer-urls")
+    return unverified_files(node, peer_urls=peer_urls)
 
 
 def _renewal_hint(observation: HostsObservation, node: NodeReport, certificate: HostCertificate) -> str:
@@ -256,8 +269,9 @@ def _renewal_hint(observation: HostsObservation, node: NodeReport, certificate: 
 @rule.host(
     FindingCode(
         "cert.missing",
-        "critical",
-        "etcd exits at startup with an error about a missing file.",
+        "critical, warning",
+        "etcd exits at startup with an error about a missing file. The severity is `warning` if etcd does not open the "
+        "file.",
         "Restore the file from a snapshot's control-plane files, or reissue it from the same CA.",
         "The files that the flags of etcd and kube-apiserver refer to.",
     ),
@@ -271,7 +285,16 @@ def _renewal_hint(observation: HostsObservation, node: NodeReport, certificate: 
 )
 def missing_or_exposed_files(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     for file in node.files:
-        if not file.exists:
+        flags = node.flags_of(file.path)
+        if not file.exists and flags and flags <= unopened_files(node):
+            yield RuleMatch(
+                f"{file.path} does not exist, but etcd does not open it with its current settings",
+                _UNUSED_HINT,
+                about=file.path,
+                code="cert.missing",
+                severity=Severity.WARNING,
+            )
+        elif not file.exists:
             yield RuleMatch(
                 f"{file.path} does not exist, but etcd or kube-apiserver is configured to use it",
                 hint(
@@ -304,7 +327,7 @@ def name_mismatch(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
         flag = _URL_FLAGS.get(certificate.flag)
         if flag is None or node.etcd is None or not certificate.names:
             continue
-        hosts = {urlsplit(url).hostname or "" for url in node.etcd.urls(flag)} - {""}
+        hosts = {urlsplit(url).hostname or "" for url in node.etcd.urls(flag) if uses_tls(url)} - {""}
         valid_names = {name.lower() for name in certificate.names}
         missing = sorted(
             host for host in hosts if not valid_names & {host.lower(), f"*.{host.lower().partition('.')[2]}"}
@@ -329,15 +352,16 @@ def name_mismatch(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
 @rule.host(
     FindingCode(
         "cert.foreign",
-        "critical",
+        "critical, warning",
         'etcd reports "tls: bad certificate" on one node.',
         "The certificate and the CA do not match, because only one of them was replaced. Install a matching pair.",
         "The certificate's chain, verified against the CA on the same node.",
     )
 )
 def wrong_issuer(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
+    unused = _unused_flags(observation, node)
     for certificate in node.certificates:
-        flag = _CA_FLAGS.get(certificate.flag, "")
+        flag = CA_FLAGS.get(certificate.flag, "")
         if is_trusted(certificate, _with_flag(node, flag), now=observation.taken_at) is False:
             yield RuleMatch(
                 f"{certificate.path} has no valid chain to a CA in --{flag}",
@@ -347,6 +371,7 @@ def wrong_issuer(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
                     ShellCommand(node.command(f"openssl x509 -noout -issuer -in {shlex.quote(certificate.path)}")),
                 ),
                 about=certificate.path,
+                severity=Severity.WARNING if {certificate.flag, flag} & unused else None,
             )
 
 
@@ -361,11 +386,12 @@ def wrong_issuer(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
 )
 def authorities_differ(observation: HostsObservation) -> Iterator[RuleMatch]:
     for certificate_flag in _URL_FLAGS:
-        flag = _CA_FLAGS[certificate_flag]
-        authorities = {node.name: found for node in observation.nodes if (found := _with_flag(node, flag))}
+        flag = CA_FLAGS[certificate_flag]
+        nodes = [node for node in observation.nodes if flag not in _unused_flags(observation, node)]
+        authorities = {node.name: found for node in nodes if (found := _with_flag(node, flag))}
         verdicts = (
             {is_trusted(certificate, trusted, now=observation.taken_at) for trusted in authorities.values()}
-            for node in observation.nodes
+            for node in nodes
             for certificate in _with_flag(node, certificate_flag)
         )
         if any(verdict >= {True, False} for verdict in verdicts):

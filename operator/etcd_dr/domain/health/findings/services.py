@@ -179,7 +179,8 @@ def ports(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     if node.listening is None or node.etcd is None:
         return
     for kind in ("client", "peer"):
-        urls = node.etcd.urls(f"listen-{kind}-urls")
+        # A Unix socket can be named like an address, as in unix://localhost:2379.
+        urls = [url for url in node.etcd.urls(f"listen-{kind}-urls") if not url.startswith("unix")]
         configured_ports = {url_host_port(url)[1] for url in urls}
         for port in sorted(port for port in configured_ports if port is not None):
             if node.is_running and port not in node.listening:

@@ -10,6 +10,7 @@ from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.members.urls import url_host_port
+from etcd_dr.domain.nodes.api_server_setup import WILDCARD_ADDRESSES, ApiServerSetup
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.text import join_host_port, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
@@ -77,8 +78,9 @@ def etcd_servers(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
         return  # An external etcd is often reached through other names or a load balancer.
     manifest = next((manifest for manifest in node.manifests.value or () if manifest.pod == "kube-apiserver"), None)
     flag_value = manifest.settings.get("etcd-servers", "") if manifest is not None else ""
-    local_ports = {port for _, port in _parse_addresses(node.etcd.urls("listen-client-urls") if node.etcd else ())}
-    valid_addresses: set[tuple[str, int]] = set()
+    listeners = _parse_addresses(node.etcd.urls("listen-client-urls") if node.etcd else ())
+    local_ports = {port for _, port in listeners}
+    valid_addresses = set(listeners)
     for other in observation.nodes:
         if other.etcd is not None:
             valid_addresses |= _parse_addresses(other.etcd.urls("advertise-client-urls"))
@@ -87,7 +89,15 @@ def etcd_servers(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
         return
     configured = _parse_addresses(url.strip() for url in flag_value.split(","))
     valid_addresses |= {(host, port) for host in ("127.0.0.1", "localhost", "::1") for port in local_ports}
-    invalid = configured - valid_addresses
+    setup = node.api_server or ApiServerSetup(is_static_pod=True)
+    for host, port in listeners:
+        if host in WILDCARD_ADDRESSES:
+            valid_addresses |= {(address, port) for address in setup.own_addresses}
+    invalid = {
+        (host, port)
+        for host, port in configured
+        if valid_addresses.isdisjoint((address, port) for address in (host, *setup.resolved.get(host, ())))
+    }
     if invalid:
         path = f"{node.manifests_dir}/kube-apiserver.yaml"
         yield RuleMatch(
@@ -104,7 +114,8 @@ def etcd_servers(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
                 ShellCommand(node.command(f"grep etcd-servers {shlex.quote(path)}")),
             ),
             evidence={"etcd_servers": flag_value},
-            severity=Severity.CRITICAL if invalid == configured else Severity.WARNING,
+            # An API server that is declared as a writer may connect through a proxy.
+            severity=Severity.CRITICAL if invalid == configured and not setup.is_declared else Severity.WARNING,
         )
 
 

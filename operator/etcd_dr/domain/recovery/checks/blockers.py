@@ -13,14 +13,17 @@ from datetime import datetime
 
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.members.v2_keys import V2_KEYS
+from etcd_dr.domain.nodes.certificate_chains import is_trusted
 from etcd_dr.domain.nodes.environment import ENCRYPTION_FLAG_REMOVED, ENCRYPTION_KEYS_MISSING, EnvironmentDifference
 from etcd_dr.domain.nodes.kubelet_crashes import crash_hint
-from etcd_dr.domain.nodes.report import NodeReport, UnmetNeeds
+from etcd_dr.domain.nodes.report import HostCertificate, NodeReport, UnmetNeeds
+from etcd_dr.domain.nodes.tls_use import CA_FLAGS, CLIENT_FILES, PEER_FILES, unopened_files, unverified_files
 from etcd_dr.domain.platforms import PLATFORM_PACKAGES
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from etcd_dr.domain.recovery.checks.needs import PEER_CERTIFICATES, Needs
+from etcd_dr.domain.recovery.checks.needs import Needs
 from etcd_dr.domain.recovery.checks.platform import CheckRules
 from etcd_dr.domain.recovery.checks.version_advice import VERSION_DIFFERS
 from etcd_dr.domain.recovery.plan import Plan
@@ -40,6 +43,12 @@ _CODES_BY_REPAIR: Mapping[str, tuple[str, ...]] = {
     Cause.DISK_FULL.value: ("disk.full", "disk.inodes"),
 }
 """The findings that the manual step of a repair must remove."""
+_RENEWED_MANUALLY = frozenset({"cert-file", "peer-cert-file"})
+_ISSUED_BY_CA = {**CA_FLAGS, "cert-file": "etcd-cafile"}
+"""The CA file with which the other side of a connection verifies each certificate.
+
+`--trusted-ca-file` is the CA of etcd's clients, which need not have issued `--cert-file`.
+"""
 
 
 def ignorable_checks() -> frozenset[str]:
@@ -150,7 +159,7 @@ def check_manual_repair(
         if finding.member == node.name
         and finding.code in repaired
         and (finding.severity is Severity.CRITICAL or finding.code == "etcd.forces_new_cluster")
-        and (finding.code != "cert.expired" or finding.evidence.get("flag") in ("cert-file", "peer-cert-file"))
+        and (finding.code != "cert.expired" or _is_unusable(finding, plan, node, _RENEWED_MANUALLY, now))
     ]
     for check in check_findings(plan, node, needs, findings, now=now):
         if check.severity is Severity.CRITICAL and not _is_from_log(check) and check not in remaining:
@@ -164,13 +173,15 @@ def _is_from_log(finding: Finding) -> bool:
 
 def _severity(finding: Finding, plan: Plan, node: NodeReport, needs: Needs, now: datetime) -> Severity | None:
     """Return CRITICAL if a step is certain to fail, WARNING if it may fail, or None if it is not affected."""
-    has_peers = len(plan.expected.members if plan.expected else plan.facts.members) > 1 or bool(plan.new_machines)
     match finding.code:
         case "cert.expired" | "cert.foreign":
-            is_certain = _is_unusable(finding, node, needs, has_peers=has_peers, now=now)
+            is_certain = _is_unusable(finding, plan, node, needs.certificates, now)
+        case "cert.missing":
+            is_certain = _is_opened(finding.about, node, needs)
         case "cert.names" | "cert.authorities_differ":
             concerns_peers = finding.severity is Severity.CRITICAL and finding.about != "trusted-ca-file"
-            return Severity.CRITICAL if concerns_peers and has_peers else None
+            uses_peer_tls = "peer-cert-file" not in _unused_flags(plan, node)
+            return Severity.CRITICAL if concerns_peers and uses_peer_tls else None
         case "pod.twice":
             is_controlled = {m.pod for m in node.manifests.value or () if m.file in node.controlled_manifests}
             return Severity.CRITICAL if finding.about in is_controlled else None
@@ -181,21 +192,61 @@ def _severity(finding: Finding, plan: Plan, node: NodeReport, needs: Needs, now:
         case "host.runtime":  # crictl also fails if only its own endpoint is not configured.
             is_stopped = all(unit.active != "active" for unit in node.runtime_units)
             is_certain = bool(node.runtime_units) and is_stopped and node.containers.value is None
-        case "apiserver.etcd_servers" | "disk.inodes":
+        case "apiserver.etcd_servers":  # The rule knows only the members on the nodes that the plan changes.
+            servers = str(finding.evidence.get("etcd_servers", "")).split(",")
+            is_member = not set(map(url_host_port, servers)).isdisjoint(map(url_host_port, _client_urls(plan)))
+            is_certain = finding.severity is Severity.CRITICAL and not is_member
+        case "disk.inodes":
             is_certain = finding.severity is Severity.CRITICAL
         case _:
             is_certain = not _is_from_log(finding) or _is_retried(finding, node)
     return Severity.CRITICAL if is_certain else Severity.WARNING
 
 
-def _is_unusable(finding: Finding, node: NodeReport, needs: Needs, *, has_peers: bool, now: datetime) -> bool:
-    """Return whether a certificate that a step needs has no usable alternative in the same file."""
-    flags = needs.certificates if has_peers else needs.certificates - PEER_CERTIFICATES
+def _unused_flags(plan: Plan, node: NodeReport) -> frozenset[str]:
+    """Return the flags whose certificates are not verified in the cluster that the plan leads to."""
+    members = plan.expected.members if plan.expected else plan.facts.members
+    peer_urls = [url for member in members for url in member.peer_urls]
+    unused = unverified_files(node, peer_urls=peer_urls, client_urls=_client_urls(plan))
+    has_peers = len(members) > 1 or bool(plan.new_machines)
+    return unused if has_peers else unused | PEER_FILES
+
+
+def _client_urls(plan: Plan) -> list[str]:
+    return [url for step in plan.steps if isinstance(step, steps.MemberStep) for url in step.contact_points]
+
+
+def _is_opened(path: str, node: NodeReport, needs: Needs) -> bool:
+    """Return whether a component that the steps need opens a file when it starts."""
+    flags = node.flags_of(path)
+    if not flags:
+        return True
+    etcd_flags = flags & (CLIENT_FILES | PEER_FILES)
+    is_opened_by_etcd = "cert-file" in needs.certificates and bool(etcd_flags - unopened_files(node))
+    is_opened_by_api_server = "etcd-certfile" in needs.certificates and bool(flags - etcd_flags)
+    return is_opened_by_etcd or is_opened_by_api_server
+
+
+def _is_unusable(finding: Finding, plan: Plan, node: NodeReport, flags: frozenset[str], now: datetime) -> bool:
+    """Return whether a connection that depends on one of the flags fails because of the file in the finding."""
+    used = flags - _unused_flags(plan, node)
+    in_file = [c for c in node.certificates if c.path == finding.about and c.flag in used]
     if finding.code == "cert.foreign":
-        flags -= {"cert-file"}  # --trusted-ca-file is the CA of the clients, which need not have issued this one.
-    needed = [c for c in node.certificates if c.path == finding.about and c.flag in flags]
-    has_valid = finding.code == "cert.expired" and any(c.not_before <= now <= c.not_after for c in needed)
-    return bool(needed) and not has_valid
+        return any(c.flag != "cert-file" and CA_FLAGS.get(c.flag) not in _unused_flags(plan, node) for c in in_file)
+
+    valid = [c for c in in_file if c.not_before <= now <= c.not_after]
+    if not in_file or not valid:
+        return bool(in_file)
+    # The file is a CA bundle. Its invalid CAs matter only if a certificate has no other issuer.
+    return any(_needs_invalid_authority(leaf, in_file, valid, now) for leaf in node.certificates if leaf.flag in used)
+
+
+def _needs_invalid_authority(
+    leaf: HostCertificate, bundle: Sequence[HostCertificate], valid: Sequence[HostCertificate], now: datetime
+) -> bool:
+    authorities = [c for c in bundle if c.flag == _ISSUED_BY_CA.get(leaf.flag)]
+    valid_authorities = [c for c in authorities if c in valid]
+    return is_trusted(leaf, authorities, now=now) is True and is_trusted(leaf, valid_authorities, now=now) is False
 
 
 def _is_retried(finding: Finding, node: NodeReport) -> bool:

@@ -56,8 +56,6 @@ def with_certificates(*flags: str) -> Needs:
     return Needs(certificates=frozenset(flags)) | without_findings("cert.expired", "cert.foreign", "cert.missing")
 
 
-PEER_CERTIFICATES = frozenset({"peer-cert-file", "peer-trusted-ca-file"})
-
 SHELL = with_programs(
     "basename cat chmod chown cp cut date dd dirname grep head id ln ls mkdir mv od readlink rm rmdir sed sleep stat "
     "sync tail tr"
@@ -74,7 +72,7 @@ _START_ETCD = (
     CONTROL
     | with_programs("sha256sum")
     | without_findings("host.port_taken", "log.flag_unknown", "log.address", "pod.moved")
-    | with_certificates("cert-file", "trusted-ca-file", *PEER_CERTIFICATES, "kubelet.conf")
+    | with_certificates("cert-file", "trusted-ca-file", "peer-cert-file", "peer-trusted-ca-file", "kubelet.conf")
 )
 
 STEP_NEEDS: Mapping[type[steps.PlanStep], Needs] = {
