@@ -44,6 +44,8 @@ class SimulatedCloud:
         self.has_soft_delete = False
         self.supports_locks = False
         self.denied_methods: set[str] = set()
+        self.allows_downloads = True
+        """Whether existing objects can be read. A missing object is reported as missing in either case."""
         self._numbers = count(1000)
         self._mutex = threading.Lock()
 

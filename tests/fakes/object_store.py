@@ -238,6 +238,9 @@ class FakeObjectStore:
         with self._mutex:
             self._require_capacity(key, 1)
 
+    def check_read_back(self) -> None:
+        self._begin("check_read_back")
+
     def check_deletable(self, folder: str) -> None:
         self._begin("check_deletable", validate_folder(folder, store=self.url()))
 

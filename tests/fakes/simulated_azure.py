@@ -43,7 +43,7 @@ class SimulatedAzure(SimulatedCloud):
         if http.command == "DELETE":
             self.delete(key)
             return success(202)
-        return _read(http, version)
+        return _read(http, version) if self.allows_downloads else failure(403, "AuthorizationPermissionMismatch")
 
     def _write(self, http: Http, key: str, query: Query) -> Response:
         if query.get("comp") == "block":

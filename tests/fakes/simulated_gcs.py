@@ -62,6 +62,8 @@ class SimulatedGcs(SimulatedCloud):
         if http.command == "DELETE":
             self.delete(key)
             return Response(204, {})
+        if not self.allows_downloads:
+            return _error(403)
         if query.get("alt") == "media":
             return Response(200, {"X-Goog-Generation": str(version.number)}, version.body)
         return _json(self._resource(version))

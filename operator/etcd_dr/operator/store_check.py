@@ -25,7 +25,7 @@ from etcd_dr.operator.logs import log_failure, wrap_error
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.status import ClusterState
 from etcd_dr.workflows.clusters import read_marker
-from etcd_dr.workflows.snapshots.store_check import check_snapshot_writable
+from etcd_dr.workflows.snapshots.store_check import check_read_access, check_save_access
 
 CHECK_INTERVAL = timedelta(seconds=10)
 """The minimum time between two checks of a cluster's store.
@@ -80,12 +80,12 @@ class StoreCheck:
 
     def _check_read_access(self) -> None:
         scope = self._scope
-        next(scope.store.list(scope.layout.snapshots), None)
+        check_read_access(scope.archive)
         read_marker(scope.archive)
 
     def _check_write_access(self) -> None:
         scope = self._scope
-        check_snapshot_writable(scope.archive)
+        check_save_access(scope.archive)
         scope.update(guarantees=scope.store.guarantees())
 
     def _record_failure(self, error: EtcdDrError, *, can_read: bool) -> None:

@@ -140,7 +140,15 @@ class ObjectStore(Protocol):
     def check_writable(self, key: str) -> None:
         """Check that an upload to `key` is currently possible, and raise StoreError if it is not.
 
-        The check does not create an object, and its result is not cached.
+        The check does not create an object at `key`, and its result is not cached. If the store can accept only small
+        uploads, the error has `is_unsupported` in its context. If an upload needs a read that is denied, it has `is_read`.
+        """
+
+    def check_read_back(self) -> None:
+        """Write an object under `.etcd-dr-probe/`, and raise StoreError if it cannot be read.
+
+        A request for a missing key cannot show this, because a bucket may report it as missing to credentials that can
+        list but not read. Call this method only if `guarantees().can_write` is true.
         """
 
     def begin_upload(self, key: str) -> Upload: ...

@@ -27,6 +27,8 @@ def operator(tmp_path: Path) -> OperatorHarness:
         ("list", StoreDenied("invalid credentials"), False),
         ("list", StoreUnreachable("unknown host"), False),
         ("get", StoreDenied("write-only credentials"), False),
+        ("read", StoreDenied("no access to snapshot data"), False),
+        ("check_read_back", StoreDenied("write-only credentials and an empty store"), False),
         ("check_writable", StoreDenied("read-only credentials"), False),
         ("check_writable", StoreFull("quota exceeded"), True),
     ],
@@ -107,7 +109,7 @@ def test_repeated_requests_share_one_check(operator: OperatorHarness) -> None:
         operator.clock.advance(CHECK_INTERVAL.total_seconds())
         operator.controller.store_check.start(pool).result()
 
-    assert [operation for operation, _ in operator.store.calls].count("check_writable") == 2
+    assert [operation for operation, _ in operator.store.calls].count("list") == 2
 
 
 def test_first_snapshot_must_finish_before_snapshots_count_as_stored(operator: OperatorHarness) -> None:

@@ -50,6 +50,9 @@ class DeferredObjectStore:
     def check_writable(self, key: str) -> None:
         self._open().check_writable(key)
 
+    def check_read_back(self) -> None:
+        self._open().check_read_back()
+
     def begin_upload(self, key: str) -> Upload:
         return self._open().begin_upload(key)
 

@@ -370,6 +370,9 @@ class DirectoryObjectStore(FileTree):
             )
             self.remove(path)
 
+    def check_read_back(self) -> None:
+        """Do nothing, because a user can read the files that it has created."""
+
     def check_deletable(self, folder: str) -> None:
         parents = validate_folder(folder, store=self.url()).split("/")[:-1]
         # A folder that does not exist yet will belong to this user.

@@ -1,10 +1,11 @@
-"""Tests whether a store enforces create-only writes and allows deletions."""
+"""Tests whether a store enforces create-only writes, and allows reads and deletions."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
-from etcd_dr.errors import ObjectExists, ObjectLocked, StoreDenied, StoreError
+from etcd_dr.errors import ObjectExists, ObjectLocked, ObjectMissing, StoreDenied, StoreError
 from etcd_dr.ports.context import TokenSource
 from etcd_dr.ports.object_store import StoreGuarantees
 
@@ -14,7 +15,29 @@ DELETE_CHECK_NAME = ".etcd-dr-delete-check"
 
 def probe_key(prefix: str, tokens: TokenSource) -> str:
     """Return a unique key that listings omit. It is under `prefix`, because a policy may deny all other prefixes."""
-    return f"{prefix.removesuffix('/')}/.etcd-dr-probe/{tokens.token()}".lstrip("/")
+    return _probe_folder(prefix) + tokens.token()
+
+
+def _probe_folder(prefix: str) -> str:
+    return f"{prefix.removesuffix('/')}/.etcd-dr-probe/".lstrip("/")
+
+
+def probe_read_back(
+    prefix: str, *, create: Callable[[str], object], read: Callable[[str], object], delete: Callable[[str], object]
+) -> None:
+    """Create an object, read it and delete it. Raises StoreError if it cannot be read.
+
+    The key is fixed, so that repeated checks leave only one object if the credentials cannot delete it.
+    """
+    key = f"{_probe_folder(prefix)}read-check"
+    with suppress(ObjectExists, ObjectLocked, StoreDenied):  # The object may remain from an earlier check.
+        create(key)
+    try:
+        with suppress(ObjectMissing):  # A concurrent check has deleted it.
+            read(key)
+    finally:
+        with suppress(StoreError):
+            delete(key)
 
 
 def probe_guarantees(

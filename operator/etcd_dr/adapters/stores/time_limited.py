@@ -60,6 +60,9 @@ class TimeLimitedObjectStore:
     def check_writable(self, key: str) -> None:
         self._call(key, lambda: self._store.check_writable(key))
 
+    def check_read_back(self) -> None:
+        self._call("", self._store.check_read_back)
+
     def begin_upload(self, key: str) -> Upload:
         return self._call(key, lambda: self._store.begin_upload(key))
 

@@ -168,6 +168,9 @@ class ExternalBackupStore:
     def check_writable(self, key: str) -> None:
         self._primary.check_writable(key)
 
+    def check_read_back(self) -> None:
+        self._primary.check_read_back()
+
     def begin_upload(self, key: str) -> Upload:
         return self._primary.begin_upload(key)
 

@@ -17,6 +17,7 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive, read_object_start
 from etcd_dr.workflows.clusters import read_extended_marker
 from etcd_dr.workflows.fallback import call_store, try_each_store
+from etcd_dr.workflows.snapshots.store_check import check_save_access, check_upload_access
 
 
 def check_each_store(archive: Archive, catalog: Catalog, snapshot: Snapshot | None) -> Iterator[Finding]:
@@ -90,11 +91,16 @@ def find_write_problem(archive: Archive) -> str:
     problems = []
     for store in archive.per_store:
         try:
-            guarantees = call_store(store, lambda store: store.store.guarantees())
+            call_store(store, _raise_if_unwritable)
         except StoreError as error:
             problems.append(str(error))
-            continue
-        if guarantees.can_write:
+        else:
             return ""
-        problems.append(guarantees.detail)
     return "; ".join(problems)
+
+
+def _raise_if_unwritable(archive: Archive) -> None:
+    try:
+        check_save_access(archive, needs_large_uploads=False)
+    except ManifestInvalid:  # `check_markers` reports this, and other credentials would not fix it.
+        check_upload_access(archive, needs_large_uploads=False)

@@ -30,8 +30,9 @@ from etcd_dr.adapters.stores.object_keys import (
     validate_prefix,
 )
 from etcd_dr.adapters.stores.previous_versions import upload_previous_version
-from etcd_dr.adapters.stores.probe import DELETE_CHECK_NAME, probe_guarantees, probe_key
+from etcd_dr.adapters.stores.probe import DELETE_CHECK_NAME, probe_guarantees, probe_key, probe_read_back
 from etcd_dr.config.stores.azure import AzureSection
+from etcd_dr.domain.layout import DATA_NAME
 from etcd_dr.domain.retention.lifecycle_action import LifecycleAction
 from etcd_dr.domain.snapshots.archived import ArchiveState
 from etcd_dr.domain.snapshots.hidden import HiddenObject
@@ -102,12 +103,14 @@ class AzureObjectStore:
         return StoreEntry(key, len(body), response["last_modified"])
 
     def check_writable(self, key: str) -> None:
-        """Stage a block next to the key's folder, and discard it.
+        """Stage a block next to the key, or next to the folder of a new snapshot, and discard it.
 
         The blob name is fixed and hidden. If the block cannot be discarded, repeated checks therefore leave only one
         block, which is not mistaken for a snapshot upload.
         """
-        check_key = str(PurePosixPath(self._validate_key(key)).parent.parent / ".etcd-dr-write-check")
+        path = PurePosixPath(self._validate_key(key))
+        folder = path.parent.parent if path.name == DATA_NAME else path.parent
+        check_key = str(folder / ".etcd-dr-write-check")
         with self._container.client("write", key) as client:
             client.get_blob_client(check_key).stage_block("write-check", b"etcd-dr write check\n")
         with suppress(StoreError):
@@ -115,6 +118,14 @@ class AzureObjectStore:
         if self._container.section.locks_objects:  # Azure evaluates the lock settings only when a blob is committed.
             with suppress(StoreDenied):
                 require_lock_support(self._read_container_properties(), url=self.url())
+
+    def check_read_back(self) -> None:
+        probe_read_back(
+            self._prefix,
+            create=lambda key: self._container.create(key, b"etcd-dr probe\n"),
+            read=lambda key: BlobDownload(self._container, key, is_large=False).close(),
+            delete=self._container.delete,
+        )
 
     def check_deletable(self, folder: str) -> None:
         self._container.delete(validate_folder(folder, store=self.url()) + DELETE_CHECK_NAME)

@@ -36,7 +36,7 @@ from etcd_dr.adapters.stores.object_keys import (
     validate_prefix,
 )
 from etcd_dr.adapters.stores.previous_versions import upload_previous_version
-from etcd_dr.adapters.stores.probe import DELETE_CHECK_NAME, probe_guarantees, probe_key
+from etcd_dr.adapters.stores.probe import DELETE_CHECK_NAME, probe_guarantees, probe_key, probe_read_back
 from etcd_dr.config.stores.gcs import GcsSection
 from etcd_dr.domain.retention.lifecycle_action import LifecycleAction
 from etcd_dr.domain.snapshots.hidden import HiddenObject
@@ -107,6 +107,14 @@ class GcsObjectStore:
             session_url = blob.create_resumable_upload_session(**self._call_options)
         with suppress(*LIBRARY_ERRORS):  # an unused session expires
             self._client.session.delete(session_url, timeout=self._call_options["timeout"])
+
+    def check_read_back(self) -> None:
+        probe_read_back(
+            self._folder,
+            create=self._write_probe,
+            read=lambda key: GcsDownload(self._client, key, self._call_options).close(),
+            delete=self._delete,
+        )
 
     def check_deletable(self, folder: str) -> None:
         key = validate_folder(folder, store=self.url()) + DELETE_CHECK_NAME

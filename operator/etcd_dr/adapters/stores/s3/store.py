@@ -21,7 +21,7 @@ from typing import Any
 
 from etcd_dr.adapters.stores.errors import object_too_large_error
 from etcd_dr.adapters.stores.object_keys import is_valid_key, is_valid_segment, validate_folder, validate_prefix
-from etcd_dr.adapters.stores.probe import DELETE_CHECK_NAME
+from etcd_dr.adapters.stores.probe import DELETE_CHECK_NAME, probe_read_back
 from etcd_dr.adapters.stores.s3.archive import parse_archive_state
 from etcd_dr.adapters.stores.s3.bucket import (
     UNSUPPORTED_STATUSES,
@@ -38,6 +38,7 @@ from etcd_dr.domain.retention.lifecycle_action import LifecycleAction
 from etcd_dr.domain.snapshots.hidden import HiddenObject
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import (
+    ObjectExists,
     ObjectLocked,
     ObjectMissing,
     StoreDenied,
@@ -164,6 +165,26 @@ class S3ObjectStore(S3BucketWriter):
 
     def check_writable(self, key: str) -> None:
         check_writable(self, self._validate_key(key))
+        self.conditional_writes()
+        try:
+            with contextlib.suppress(ObjectExists):
+                self.prepare_conditional_write(key)
+        except StoreDenied as error:
+            raise StoreDenied(
+                f"cannot check whether the key exists, which is required without conditional writes: {error.message}",
+                subject=error.subject,
+                next_step=error.next_step,
+                context={**error.context, "is_read": True},
+            ) from error
+
+    def check_read_back(self) -> None:
+        versions: list[str | None] = []
+        probe_read_back(
+            self._folder,
+            create=lambda key: versions.append(self._put_probe(key, **self.prepare_conditional_write(key))),
+            read=lambda key: S3ObjectReader(self, key, is_large=False).close(),
+            delete=lambda key: self._remove_probe(key, versions),
+        )
 
     def lifecycle_actions(self) -> tuple[LifecycleAction, ...]:
         try:
