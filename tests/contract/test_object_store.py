@@ -244,6 +244,13 @@ def test_write_check_leaves_no_object_and_no_upload(backend: Backend) -> None:
     assert list(backend.store.unfinished_uploads("v1/")) == []
 
 
+def test_read_check_can_be_repeated_and_leaves_no_listed_object(backend: Backend) -> None:
+    backend.store.check_read_back()
+    backend.store.check_read_back()
+
+    assert keys(backend.store) == []
+
+
 def test_exactly_one_concurrent_conditional_write_succeeds(backend: Backend) -> None:
     """Without conditional writes, at least one writer succeeds."""
     start = threading.Barrier(12)
