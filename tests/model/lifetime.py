@@ -62,6 +62,7 @@ class Lifetime:
     - `disk` is None if the members have lost their disks and are stopped.
     - `wanted` is the data that the user would like to have. It follows `disk` until a disaster or a mistake.
     - `mistake` is the write that the user is trying to roll back.
+    - `client_urls` has the members that have changed their address, but kept their data and its peer URL.
     - `doubts` has the reasons why the store may show more than one plausible history.
     """
 
@@ -73,6 +74,7 @@ class Lifetime:
     old_copy: Disk | None = None
     doubts: set[str] = field(default_factory=set)
     members: tuple[str, ...] = ()
+    client_urls: dict[str, str] = field(default_factory=dict)
     _numbers: count[int] = field(default_factory=count)
 
     def __post_init__(self) -> None:
@@ -80,6 +82,12 @@ class Lifetime:
 
     def new_machines(self, number: int) -> tuple[str, ...]:
         return tuple(f"{self.name}{next(self._numbers)}" for _ in range(number))
+
+    def change_address(self, *, keeps_host: bool) -> None:
+        for name in self.members:
+            number = next(self._numbers)
+            host = self.client_urls.get(name, f"https://{name}.example:2379").rpartition(":")[0]
+            self.client_urls[name] = f"{host}:{20000 + number}" if keeps_host else f"https://host{number}.example:2379"
 
     def new_cluster_id(self) -> int:
         return 0xA000 + next(self._numbers)

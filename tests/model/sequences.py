@@ -24,8 +24,8 @@ from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL
 from etcd_dr.domain.snapshots.pin import Pin
-from etcd_dr.domain.snapshots.selection import Latest, Selector, parse_selector
-from etcd_dr.errors import ForeignCluster, NothingPossible
+from etcd_dr.domain.snapshots.selection import AtRevision, AtTime, Latest, Selector, parse_selector, select
+from etcd_dr.errors import ForeignCluster, NothingPossible, RevisionAmbiguous, SnapshotNotFound
 from etcd_dr.hints import hint_commands
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.journal.store import StoreJournal
@@ -76,6 +76,9 @@ class _Site(PlanningHarness):
     def show_disk(self) -> None:
         life = self.life
         self.set_members(*life.members)
+        for member in self.cluster.members:
+            member.peer_urls = member.list_entry.peer_urls
+            member.endpoint = life.client_urls.get(member.name, member.endpoint)
         self.cluster.hash_of = self._true_hash
         self.set_nodes(life.members)
         for name in ("connector", "probe"):
@@ -138,6 +141,7 @@ class Player:
         other_disk = Disk(cluster_id=_OTHER_CLUSTER_ID)
         self.other = _Site(directory / "other", Lifetime("other", other_disk, other_disk))
         self.clone: Lifetime | None = None
+        self.has_wrong_dates = False
         self.other.clock.advance(30)  # The two clusters must not have the same snapshot IDs.
         self.other.life.write(40)
         self.other.save()
@@ -159,9 +163,11 @@ class Player:
             self._check_latest()
             if not self.life.doubts and self.life.is_as_wanted and not self.site.configured:
                 self._check_no_loss_is_reported()
+        self._check_selectors_agree()
         if self.life.is_as_wanted:
             self.lose_disk()
         self.restore()
+        self._check_selectors_agree()
 
     # The cluster
 
@@ -212,10 +218,20 @@ class Player:
         self.life.members = self.life.new_machines(1)
         self.site.save()
 
-    def save_with_wrong_clock(self, seconds: int) -> None:
+    def change_address(self, *, keeps_host: bool) -> None:
+        self.stay_quiet(days=0)
+        self.site.save()  # The store has seen the old address, and any earlier restore.
+        self.life.change_address(keeps_host=keeps_host)
+        self.write(2)
+        self.site.save()
+
+    def save_with_wrong_clock(self, seconds: int, *, policy: RetentionPolicy | None = None) -> None:
+        self.has_wrong_dates = True
         self.write(2)
         self.site.clock.advance(seconds)
         self.site.save()
+        if policy is not None:
+            self.prune(policy)
         self.site.clock.advance(-seconds)
 
     def save_clone(self) -> None:
@@ -229,7 +245,7 @@ class Player:
         self.site.life = self.life
 
     def run_for_months(self) -> None:
-        for _ in range(4):
+        for _ in range(5):
             self.stay_quiet(days=35)
             self.write(2)
             self.site.save()
@@ -346,6 +362,32 @@ class Player:
             latest = self._own_catalog().newest_verified
             assert self.life.is_acceptable(self._disk_of(str(latest.id))), f"{latest.id} is not the wanted data"
 
+    def _check_selectors_agree(self) -> None:
+        """Every way to select a point in the history yields its data, or an earlier state of the same history."""
+        catalog = self._own_catalog()
+        disks = {snapshot: self._disk_of(str(snapshot.id)) for snapshot in catalog.snapshots}
+        for snapshot, disk in disks.items():
+            selectors = [parse_selector(str(snapshot.id))]
+            if not self.has_wrong_dates:
+                selectors += [AtTime(snapshot.taken_at), AtRevision(disk.revision, by=snapshot.taken_at)]
+            for selector in selectors:
+                assert disks[select(catalog, selector).snapshot].writes == disk.writes, selector
+
+        for revision in {write.revision for disk in disks.values() for write in disk.writes}:
+            states = {
+                tuple(write for write in disk.writes if write.revision <= revision)
+                for disk in disks.values()
+                if any(write.revision == revision for write in disk.writes)
+            }
+            try:
+                selected = disks[select(catalog, AtRevision(revision)).snapshot].writes
+            except SnapshotNotFound:
+                continue
+            except RevisionAmbiguous:
+                assert len(catalog.tree.branches) > 1, f"revision {revision} is ambiguous in the only history"
+                continue
+            assert all(state[: len(selected)] == selected for state in states), f"revision {revision}: another history"
+
     def _check_no_loss_is_reported(self) -> None:
         assert self._own_catalog().timeline.unexplained_break is None
         self.site.show_disk()
@@ -353,6 +395,7 @@ class Player:
 
     def _own_catalog(self) -> Catalog:
         members = [named_member(name).list_entry for name in self.life.members]
+        members = [replace(m, client_urls=(self.life.client_urls.get(m.name, *m.client_urls),)) for m in members]
         return read_catalog(self.site.own_archive).seen_from(members)
 
     def _disk_of(self, snapshot_id: str) -> Disk:
@@ -366,6 +409,7 @@ EVENTS: dict[str, Callable[[Player], None]] = {
     "snapshot": lambda player: player.site.save(),
     "prune to one": lambda player: player.prune(RetentionPolicy(keep_last=1)),
     "prune to one a day": lambda player: player.prune(RetentionPolicy(keep_daily=1)),
+    "clock a year ahead": lambda player: player.save_with_wrong_clock(400 * _DAY, policy=RetentionPolicy(keep_last=1)),
     "disk lost": Player.lose_disk,
     "starts empty": lambda player: player.start_empty(0),
     "starts empty and is used": lambda player: player.start_empty(8),
@@ -400,6 +444,8 @@ HARMLESS_EVENTS: dict[str, Callable[[Player], None]] = {
     "manual restore with the same ID": lambda player: player.restore_manually(keeps_id=True),
     "manual restore with a bump": lambda player: player.restore_manually(bump=BUMP),
     "moved by hand": Player.move_by_hand,
+    "new client port": lambda player: player.change_address(keeps_host=True),
+    "new address": lambda player: player.change_address(keeps_host=False),
     "slow clock": lambda player: player.save_with_wrong_clock(-2 * _DAY),
     "fast clock": lambda player: player.save_with_wrong_clock(2 * _DAY),
     "clone saves": Player.save_clone,

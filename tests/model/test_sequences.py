@@ -1,6 +1,7 @@
 """A restore brings back the data that the user wants, after any sequence of disasters, snapshots and recoveries.
 
-After only harmless events, no loss is reported, every snapshot is stored, and the restore asks nothing.
+After only harmless events, no loss is reported, every snapshot is stored, and the restore asks nothing. A snapshot's ID,
+its time and its revision select the same data, and no revision selects the data of another history.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ _AFTERMATHS = [
     ("snapshot", "data accepted", "prune to one"),
     ("upgrade check", "prune to one"),
     ("rollback given up",),
+    ("snapshot", "clock a year ahead", "snapshot", "prune to one"),
 ]
 # A compaction can remove all evidence of a disaster (see the limits in docs/concepts/histories.md).
 _MIXED_EVENTS = [event for event in EVENTS | HARMLESS_EVENTS if event != "compaction"]

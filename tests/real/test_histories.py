@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from etcd_dr.adapters.programs import free_ports
 from real.local_nodes import LocalNodes
 from real.peers.etcd_tools import StockTools
-from real.peers.local_cluster import LocalCluster
+from real.peers.local_cluster import EtcdProcess, LocalCluster
 
 pytestmark = pytest.mark.suite("integration")
 
@@ -80,3 +84,41 @@ def test_only_the_pin_of_a_user_accepts_a_history(nodes: LocalNodes, tmp_path: P
 
     assert last in nodes.cli("snapshot", "pin", "latest").err
     assert not reports(nodes, "cluster.began_anew")
+
+
+def test_a_new_client_port_is_the_same_member_but_a_copy_of_its_disk_is_a_clone(
+    nodes: LocalNodes, tmp_path: Path
+) -> None:
+    [member] = nodes.cluster.members
+    new_port, copy_port, copy_peer_port = free_ports(3)
+
+    def save_from(process: EtcdProcess) -> dict[str, Any]:
+        process.start()
+        process.wait_until_healthy()
+        nodes.document["clusters"][0]["etcd"]["endpoints"] = [process.endpoint]
+        nodes.write()
+        return nodes.cli("snapshot", "save", "-o", "json").document["snapshot"]
+
+    def latest() -> str:
+        return nodes.cli("snapshot", "show", "latest-verified", "-o", "json").document["id"]
+
+    member.stop()
+    member.settings = replace(member.settings, client_port=new_port)
+    moved = save_from(member)
+    assert latest() == moved["id"]
+    assert not reports(nodes, "cluster.cloned")
+
+    member.stop()
+    copy_dir = shutil.copytree(member.data_dir, tmp_path / "copy")
+    settings = replace(member.settings, data_dir=copy_dir, client_port=copy_port, peer_port=copy_peer_port)
+    copy = EtcdProcess(
+        settings, binaries=member.binaries, log=tmp_path / "copy.log", client_tls=nodes.cluster.client_tls
+    )
+    member.start()
+    member.wait_until_healthy()
+    try:
+        save_from(copy)
+        assert reports(nodes, "cluster.cloned")
+    finally:
+        copy.stop()
+    assert latest() == moved["id"]

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
+from datetime import datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -12,12 +14,14 @@ from etcd_dr.domain.recovery.candidate import PlanOptions
 from etcd_dr.domain.recovery.planning.history_choice import plausible_histories
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.ancestry import Ancestry, ForkCause, Relation
+from etcd_dr.domain.snapshots.revision_bump import share_history
+from etcd_dr.domain.snapshots.selection import AtRevision, select
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.errors import ForeignCluster, StoreDenied
+from etcd_dr.errors import ForeignCluster, RevisionAmbiguous, StoreDenied
 from etcd_dr.operator.snapshots import SnapshotRunOrigin
 from etcd_dr.workflows.snapshots.attempt import SnapshotHooks
 from fakes.catalog import catalog_of, with_manifest
-from fakes.etcd import named_member
+from fakes.etcd import FakeCluster, FakeEtcdConnector, named_member
 from fakes.etcd_database import EtcdDatabase
 
 DAY = 24 * 3600
@@ -177,11 +181,105 @@ def test_the_end_of_a_history_is_kept_for_90_days(env: OperatorHarness, days: in
     env.clock.advance(200 * DAY)
     save(env, accept_new_cluster_id=True)
     env.clock.advance(days * DAY)
+    save(env)
     newest = save(env)
 
     env.apply_retention(KEEP_ONE)
 
     assert stored_ids(env) == ids(*[last] * is_kept, newest)
+
+
+def save_with_fast_clock(env: OperatorHarness, policy: RetentionPolicy, *, days: int, count: int = 1) -> None:
+    """Save and prune while the clocks of the operator and the store are both wrong, and then correct them."""
+    env.clock.advance(days * DAY)
+    for _ in range(count):
+        save(env)
+        env.apply_retention(policy)
+    env.clock.advance(-days * DAY)
+
+
+@pytest.mark.parametrize("count", [1, 8])
+@pytest.mark.parametrize("days", [31, 80])
+def test_a_wrong_clock_does_not_accept_a_loss(env: OperatorHarness, days: int, count: int) -> None:
+    good = [save(env) for _ in range(4)]
+    good.append(lose_writes(env))
+    save(env)
+
+    save_with_fast_clock(env, RetentionPolicy(keep_last=5), days=days, count=count)
+    save(env)
+
+    assert env.catalog.newest_verified.id == good[-1].id
+    assert stored_ids(env)[:5] == ids(*good)
+
+
+def test_a_slow_clock_at_the_loss_does_not_accept_it(env: OperatorHarness) -> None:
+    last = lose_writes(env)
+    save(env)
+    env.clock.advance(40 * DAY)
+
+    for _ in range(3):
+        save(env)
+
+    assert env.catalog.newest_verified.id == last.id
+
+
+@pytest.mark.parametrize(("interval_days", "count"), [(1, 31), (5, 7), (35, 6)])
+def test_30_days_of_backups_accept_a_history_despite_pruning(
+    env: OperatorHarness, interval_days: int, count: int
+) -> None:
+    lose_writes(env)
+    save(env)
+    is_open = []
+
+    for _ in range(count + 1):
+        env.clock.advance(interval_days * DAY)
+        save(env)
+        env.apply_retention(KEEP_ONE)
+        is_open.append(env.catalog.timeline.loss is not None)
+
+    assert is_open == [True] * (count - 1) + [False, False]
+
+
+@pytest.mark.parametrize("policy", [RetentionPolicy(keep_within=timedelta(days=7)), KEEP_ONE], ids=["within", "last"])
+def test_one_wrong_clock_reading_expires_nothing(env: OperatorHarness, policy: RetentionPolicy) -> None:
+    last = lose_writes(env)
+    accepted = save(env, accept_new_cluster_id=True)
+
+    save_with_fast_clock(env, policy, days=400)
+
+    assert stored_ids(env)[:-1] == (ids(last) if policy is KEEP_ONE else ids(last, accepted))
+
+
+def overtake_on_old_disk(env: OperatorHarness) -> tuple[Snapshot, Snapshot, Snapshot]:
+    """Return a snapshot that both histories have, the end of the abandoned one, and a snapshot of the accepted one."""
+    shared = save(env)
+    abandoned = lose_writes(env)
+    write(env, 20, b"other")
+    return shared, abandoned, save(env, accept_new_cluster_id=True)
+
+
+def test_a_revision_selects_the_recorded_history(env: OperatorHarness) -> None:
+    shared, abandoned, accepted = overtake_on_old_disk(env)
+
+    def selected(revision: int, by: datetime | None = None) -> Snapshot:
+        return select(env.catalog, AtRevision(revision, by)).snapshot
+
+    assert selected(abandoned.summary.revision + 1).id == shared.id
+    assert selected(shared.summary.revision).id == shared.id
+    assert selected(accepted.summary.revision).id == accepted.id
+    assert selected(abandoned.summary.revision, by=abandoned.taken_at).id == abandoned.id
+    assert selected(abandoned.summary.revision, by=accepted.taken_at).id == shared.id
+    with pytest.raises(RevisionAmbiguous):
+        selected(abandoned.summary.revision)
+
+
+def test_snapshots_across_a_recorded_loss_share_no_history(env: OperatorHarness) -> None:
+    """Otherwise, the change log of one history would be verified against the snapshots of the other."""
+    _, abandoned, accepted = overtake_on_old_disk(env)
+
+    assert not share_history(abandoned, accepted)
+    assert not share_history(with_manifest(abandoned, ancestry=None), accepted)
+    assert share_history(accepted, save(env))
 
 
 def test_an_acceptance_survives_pruning(env: OperatorHarness) -> None:
@@ -241,19 +339,121 @@ def test_members_that_change_their_addresses_are_no_clone(env: OperatorHarness) 
     assert not save(env).summary.is_clone
 
 
+OLD_URL = "https://m1.example:2379"
+NEW_PORT = "https://m1.example:12379"
+NEW_HOST = "https://10.0.0.9:2379"
+
+
+@pytest.fixture
+def single(env: OperatorHarness) -> OperatorHarness:
+    """A cluster with one member, whose data has its peer URL."""
+    env.cluster = FakeCluster(replace(named_member("m1"), peer_urls=("https://m1.example:2380",)))
+    env.cluster.hash_of = env._true_hash
+    env.set_database(env.database)
+    serve_at(env, OLD_URL)
+    return env
+
+
+def serve_at(env: OperatorHarness, url: str) -> None:
+    env.cluster["m1"].endpoint = url
+    vars(env).pop("connector", None)
+    env.restart()
+
+
+def restore_choices(env: OperatorHarness, members: object) -> list[str]:
+    histories = plausible_histories(env.catalog.seen_from(members), PlanOptions(), has_quorum=False)
+    return ids(*(history.newest_verified for history in histories))
+
+
+@pytest.mark.parametrize("urls", [[NEW_PORT], [NEW_HOST], [NEW_HOST, OLD_URL], [NEW_PORT, NEW_HOST, NEW_PORT]], ids=str)
+def test_the_only_member_stays_the_same_member_at_another_address(single: OperatorHarness, urls: list[str]) -> None:
+    first = save(single)
+
+    for url in urls:
+        serve_at(single, url)
+        write(single)
+        outcome = single.take_snapshot()
+
+        catalog = single.catalog
+        assert not [warning for warning in outcome.warnings if "clone" in warning]
+        assert (catalog.newest_verified.id, catalog.cautions) == (outcome.snapshot.id, {})
+        assert restore_choices(single, outcome.snapshot.manifest.members) == ids(outcome.snapshot)
+        assert select(catalog, AtRevision(first.summary.revision)).snapshot.id == first.id
+
+
+def test_a_new_address_does_not_accept_a_loss(single: OperatorHarness) -> None:
+    last = lose_writes(single)
+    save(single)
+    serve_at(single, NEW_HOST)
+
+    save(single)
+
+    assert single.catalog.newest_verified.id == last.id
+
+
+@pytest.mark.parametrize("url", [NEW_PORT, NEW_HOST])
+def test_a_copied_disk_is_a_clone_while_the_original_responds(single: OperatorHarness, url: str) -> None:
+    original = save(single)
+    still_running = FakeEtcdConnector(FakeCluster(replace(single.cluster["m1"])))
+    serve_at(single, url)
+    connect = single.connector.connect
+    single.connector.connect = lambda endpoint: (still_running.connect if endpoint == OLD_URL else connect)(endpoint)
+
+    assert save(single).summary.is_clone
+    assert single.catalog.newest_verified.id == original.id
+
+
+def test_an_outdated_copy_of_the_disk_is_a_clone(single: OperatorHarness) -> None:
+    original = lose_writes(single)
+    serve_at(single, NEW_HOST)
+    write(single, 20, b"other")
+
+    assert save(single).summary.is_clone
+    assert single.catalog.newest_verified.id == original.id
+
+
+def test_an_unreachable_original_keeps_its_snapshot_and_later_reveals_the_clone(single: OperatorHarness) -> None:
+    before = save(single)
+    original = single.database.copy()
+    serve_at(single, NEW_HOST)
+    write(single, value=b"staging")
+    clone = save(single)
+    single.apply_retention(KEEP_ONE)
+    assert restore_choices(single, before.manifest.members) == ids(before, clone)
+
+    single.set_database(original)
+    serve_at(single, OLD_URL)
+    write(single, 2, b"production")
+    after = save(single)
+
+    assert ids(single.catalog.newest_verified, *single.catalog.elsewhere) == ids(after, clone)
+    assert single.catalog.timeline.loss is None
+
+
+@pytest.mark.parametrize(("url", "is_contacted"), [("http://other.example:2379", False), ("http://m1.example:1", True)])
+def test_a_stored_url_gets_no_credentials_unless_its_host_is_confirmed(
+    single: OperatorHarness, url: str, is_contacted: bool
+) -> None:
+    """Security model: a forged manifest cannot send etcd's password to another host."""
+    serve_at(single, url)
+    save(single)
+    serve_at(single, NEW_HOST)
+    single.cluster.calls.clear()
+
+    save(single)
+
+    assert ((url, "member_list") in single.cluster.calls) is is_contacted
+
+
 def test_a_clone_is_the_default_only_on_its_own_machines(env: OperatorHarness) -> None:
     original = save(env)
     move_to(env, "-staging")
     clone = save(env)
 
-    def choices(members: object) -> list[str]:
-        histories = plausible_histories(env.catalog.seen_from(members), PlanOptions(), has_quorum=False)
-        return ids(*(history.newest_verified for history in histories))
-
     assert clone.manifest.ancestry.fork.cause is ForkCause.CLONE
-    assert choices(original.manifest.members) == ids(original)
-    assert choices(clone.manifest.members) == ids(clone)
-    assert choices([named_member("blank").list_entry]) == ids(original, clone)
+    assert restore_choices(env, original.manifest.members) == ids(original)
+    assert restore_choices(env, clone.manifest.members) == ids(clone)
+    assert restore_choices(env, [named_member("blank").list_entry]) == ids(original, clone)
 
 
 @pytest.mark.parametrize(("reason", "has_moved"), [("on-demand", True), ("recovery", False)])
@@ -296,6 +496,7 @@ def test_the_snapshots_of_an_unused_clone_expire(env: OperatorHarness, days: int
     clone = save(env)
     move_to(env, "")
     env.clock.advance(days * DAY)
+    save(env)
     newest = save(env)
 
     env.apply_retention(KEEP_ONE)

@@ -505,6 +505,7 @@ def test_expired_segments_are_not_copied_again(main: MemoryStore, offsite: Memor
     assert offsite.copy_changes_from(main, changes).segments == 1
     main.env.clock.advance(3 * 86400)
     main.save()
+    main.save()
     offsite.copy_from(main)
     offsite.prune(changes, keep_last=1)
 

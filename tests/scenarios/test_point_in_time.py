@@ -100,6 +100,7 @@ def test_writes_no_file_if_a_segment_is_missing_or_substituted(recorded: Recorde
 def test_ignores_a_hash_mismatch_with_a_damaged_snapshot(recorded: RecordedCluster) -> None:
     """A snapshot of a corrupt member does not show the cluster's state at its revision."""
     point = recorded.restore_point(AtRevision(recorded.delete_revision))
+    recorded.env.set_database(recorded.env.database)
     later = recorded.env.take_snapshot().snapshot
     hashed = later.manifest.database.replace(hash_kv=HashKv(1, recorded.delete_revision, -1))
     conflicting = later.with_records(manifest=later.manifest.replace(database=hashed))

@@ -48,7 +48,9 @@ def run_ids(store: MemoryStore) -> list[str]:
 
 
 def save_after(store: MemoryStore, *, days: float) -> None:
+    """Save two snapshots, because one does not show that the time has passed."""
     store.env.clock.advance(days * DAY_SECONDS)
+    store.save()
     store.save()
 
 
@@ -107,7 +109,7 @@ def test_untrusted_record_does_not_enter_the_main_store(main: MemoryStore, offsi
     [
         pytest.param(8, 1, False, id="expired"),
         pytest.param(6, 1, True, id="younger than a week"),
-        pytest.param(8, 2, True, id="no later snapshot was deleted"),
+        pytest.param(8, 3, True, id="no later snapshot was deleted"),
         pytest.param(800, 0, True, id="no policy"),
     ],
 )
@@ -123,7 +125,7 @@ def test_record_follows_the_snapshots(main: MemoryStore, run_id: str, days: int,
 def prune_while_the_newest_snapshot_is_lost(store: MemoryStore) -> None:
     catalog = store.catalog
     store.objects.truncate(store.layout.data(catalog.newest.id), size_bytes=5)
-    apply_retention(store.archive, catalog, policy=RetentionPolicy(keep_last=2))
+    apply_retention(store.archive, catalog, policy=RetentionPolicy(keep_last=3))
 
 
 def test_lost_newest_snapshot_keeps_the_record_even_if_no_snapshot_has_expired(main: MemoryStore, run_id: str) -> None:

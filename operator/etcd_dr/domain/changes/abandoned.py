@@ -10,7 +10,8 @@ from datetime import datetime
 
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.revision_bump import revision_histories, revision_of
+from etcd_dr.domain.snapshots.revision_bump import revision_of
+from etcd_dr.domain.snapshots.revision_ranges import revision_ranges
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.timestamps import format_rfc3339
 
@@ -22,14 +23,14 @@ def describe_abandoned(
 
     There is no warning if the history is known to have been current at the time `by`.
     """
-    histories = revision_histories(catalog.snapshots, logged={})
-    own = next((history.snapshots for history in histories if base in history.snapshots), (base,))
+    histories = revision_ranges(catalog.tree, catalog.snapshots)
+    own = next((history.snapshots for history in histories if base in history), (base,))
     for history in histories:
-        first = history.snapshots[0]
-        if first.order <= own[-1].order:
+        first = next((snapshot for snapshot in history.snapshots if snapshot.order > own[-1].order), None)
+        if first is None:
             continue
         is_certain = revision > revision_of(first)  # The revision that was restored is only an estimate.
-        if not (is_certain or history.excludes(base, revision)):
+        if not (is_certain or history.reuses(base, revision)):
             continue
         if by is not None and by < first.taken_at and by <= _last_seen(catalog, log, own):
             return ""

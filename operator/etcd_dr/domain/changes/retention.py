@@ -62,7 +62,7 @@ def bases_to_keep(
     newest = build_timeline(snapshots).latest
     if newest is None:
         return {}
-    since = newest.taken_at - retained.keep
+    since = newest.confirmed_at - retained.keep
     needed = {
         snapshot.summary.id: "marks part of the change log as invalid"
         for snapshot in _mismatched_snapshots(retained, snapshots)
@@ -93,7 +93,7 @@ def removable_segments(
     newest = build_timeline(snapshots).latest
     if newest is None:
         return ()
-    since = newest.taken_at - keep
+    since = newest.confirmed_at - keep
     listed = sorted(segments)
     removals = []
     for span in ChangeLog.of(listed).spans:
@@ -111,7 +111,7 @@ def removable_segments(
         elif first is None or span.received_by(revision_of(first)) > since:
             if any(name == str(span.recording_id) or _is_within(name, span) for name in uncertain_ids):
                 continue
-            until = min(until, newest.taken_at - _ORPHAN_GRACE_PERIOD)
+            until = min(until, newest.confirmed_at - _ORPHAN_GRACE_PERIOD)
             reason = "its base snapshot no longer exists"
         removable = tuple(
             segment

@@ -19,7 +19,8 @@ from etcd_dr.domain.changes.abandoned import describe_abandoned
 from etcd_dr.domain.changes.change_log import MAX_ACTIVE_LOG_AGE, ChangeLog, RecoveryWindow, RestorePoint
 from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.revision_bump import RevisionHistory, revision_of, revisions_between, written_ranges
+from etcd_dr.domain.snapshots.revision_bump import revision_of, revisions_between, written_ranges
+from etcd_dr.domain.snapshots.revision_ranges import RevisionRange
 from etcd_dr.domain.snapshots.selection import (
     AtRevision,
     AtTime,
@@ -73,7 +74,7 @@ def select_snapshot(catalog: Catalog, selector: Selector, *, uses_content: bool 
     return select_restore_point(catalog, ChangeLog.of(()), selector, uses_content=uses_content)
 
 
-def resolve_history(catalog: Catalog, log: ChangeLog, selector: AtRevision) -> RevisionHistory | None:
+def resolve_history(catalog: Catalog, log: ChangeLog, selector: AtRevision) -> RevisionRange | None:
     """Return the revision history that contains the requested revision.
 
     A cluster can have several histories, because revision numbers can repeat after a restore. Returns None if no
@@ -92,14 +93,16 @@ def resolve_history(catalog: Catalog, log: ChangeLog, selector: AtRevision) -> R
     return find_unique_history(catalog, selector.revision, at=selector.by, logged=logged, revision_time=revision_time)
 
 
-def _is_abandoned(restore_point: RestorePoint, selector: AtRevision, history: RevisionHistory | None) -> bool:
-    """Return whether `history` had replaced the history of `restore_point` by the selector's time."""
-    if selector.by is None or history is None:
+def _is_abandoned(restore_point: RestorePoint, selector: AtRevision, history: RevisionRange | None) -> bool:
+    """Return whether `restore_point` is not from `history`, which had replaced it by the selector's time, if any."""
+    if history is None:
         return False
+    if selector.by is None:
+        return history.excludes(restore_point.snapshot, selector.revision)
     if restore_point.at == selector.by:
         # RevisionAmbiguous suggests this time. With clock skew, it can be after the next history's first snapshot.
         return False
-    return history.supersedes(restore_point.snapshot, selector.revision)
+    return history.supersedes(restore_point.snapshot, selector.revision, at=selector.by)
 
 
 def _snapshot_only(selection: SnapshotSelection, catalog: Catalog, selector: Selector) -> RestorePointSelection:
@@ -199,7 +202,7 @@ class _RestorePointResolver:
             )
 
     def _last_before(
-        self, selector: AtTime | AtRevision, snapshots: Sequence[Snapshot], history: RevisionHistory | None = None
+        self, selector: AtTime | AtRevision, snapshots: Sequence[Snapshot], history: RevisionRange | None = None
     ) -> RestorePoint | None:
         windows = self.log.recovery_windows(snapshots)
         if isinstance(selector, AtTime):
@@ -215,8 +218,8 @@ class _RestorePointResolver:
             and restore_point is not None
             and history.excludes(restore_point.snapshot, restore_point.revision or 0)
         ):
-            earlier = AtRevision(history.written.after, by=selector.by)
-            return self._last_before(selector, history.snapshots) or self._last_before(earlier, snapshots)
+            earlier = AtRevision(history.shared_with(restore_point.snapshot) or 0, by=selector.by)
+            return self._last_before(selector, history.snapshots) or self._last_before(earlier, snapshots, history)
         return restore_point
 
     def _revision_fallback_notes(self, selector: AtRevision, fallback: RestorePoint) -> Iterator[str]:

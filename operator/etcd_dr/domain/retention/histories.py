@@ -36,5 +36,5 @@ def needed_for_inference(catalog: Catalog, kept_ids: Collection[str]) -> Iterato
         if branch.is_inferred and branch.parent is not None and kept_branches.intersection(branch.parent.lineage()):
             if branch.lacks_data:
                 yield branch.snapshots[0].summary.id, "first snapshot after a break in the cluster's history"
-            if chosen := branch.accepted_by:
+            if chosen := branch.accepted_by or branch.established_by:
                 yield chosen, "shows which history was chosen after a break"

@@ -21,8 +21,8 @@ each side of an open break between histories.
 
 - Within a period, verified snapshots are preferred, then unverified, then damaged. Ties go to the newest snapshot. Only
   verified snapshots count toward the limit, so repeated failures never cause good snapshots to be deleted.
-- Ages are relative to the latest verified snapshot. The current time is used only to detect future dates, so neither an
-  outage nor clock skew causes deletions.
+- Ages are relative to the `confirmed_at` of the latest verified snapshot. The current time is used only to detect
+  future dates, so neither an outage nor one wrong clock reading causes deletions.
 - If the store has no space for a new snapshot, the rules are applied as if that snapshot already existed. This removes
   at most one extra snapshot per count-based rule, even after retries.
 
@@ -272,8 +272,9 @@ def _decide_timeline(
 
 
 def _newest_verified_at(catalog: Catalog, now: datetime) -> datetime:
-    times = (snapshot.taken_at for snapshot in reversed(catalog.snapshots) if snapshot.is_verified)
-    return next((at for at in times if not is_in_future(at, now=now)), datetime.min.replace(tzinfo=UTC))
+    verified = (snapshot for snapshot in reversed(catalog.snapshots) if snapshot.is_verified)
+    times = (snapshot.confirmed_at for snapshot in verified if not is_in_future(snapshot.taken_at, now=now))
+    return next(times, datetime.min.replace(tzinfo=UTC))
 
 
 def _with_history_reasons(
@@ -317,7 +318,7 @@ def _decide_group(
         if all(reason.code is RetentionReasonCode.PINNED for reason in exemptions):
             eligible.append(snapshot)
     newest = next((snapshot for snapshot in eligible if snapshot.is_verified), None)
-    simulated = (_simulate_snapshot(newest, now),) if reserve_for_next and newest is not None else ()
+    simulated = (_simulate_snapshot(newest, now, previous_at=now),) if reserve_for_next and newest is not None else ()
     rules = [*_safety_rules(eligible, policy), *_policy_rules(eligible, policy, simulated=simulated)]
     if changes is not None and changes.log.spans:
         rules.append(_change_log_rule(changes, eligible, policy))
@@ -354,7 +355,7 @@ def _expire_unsigned_protection(
     if (
         not decision.is_kept
         or newest is None
-        or newest.taken_at - decision.snapshot.taken_at <= MAX_UNSIGNED_PROTECTION
+        or newest.confirmed_at - decision.snapshot.taken_at <= MAX_UNSIGNED_PROTECTION
     ):
         return decision
     reasons = [reason for reason in by_policy.reasons if reason.code not in _SELF_REPORTED_CODES]
@@ -414,7 +415,10 @@ def _safety_rules(eligible: Sequence[Snapshot], policy: RetentionPolicy) -> Iter
         )
 
     def safety_snapshot(snapshot: Snapshot) -> RetentionReason | None:
-        if not snapshot.summary.is_safety_snapshot or newest.taken_at - snapshot.taken_at > SAFETY_SNAPSHOT_PROTECTION:
+        if (
+            not snapshot.summary.is_safety_snapshot
+            or newest.confirmed_at - snapshot.taken_at > SAFETY_SNAPSHOT_PROTECTION
+        ):
             return None
         detail = f"safety snapshot of a rollback, kept for {SAFETY_SNAPSHOT_PROTECTION.days} days"
         return RetentionReason(RetentionReasonCode.ROLLBACK, detail)
@@ -430,7 +434,7 @@ def _upgrade_rule(verified: Sequence[Snapshot]) -> _Rule:
             f"kept until {snapshot.taken_at + UPGRADE_PROTECTION:%Y-%m-%d}",
         )
         for snapshot in last_before_version_changes(reversed(verified))
-        if verified[0].taken_at - snapshot.taken_at <= UPGRADE_PROTECTION
+        if verified[0].confirmed_at - snapshot.taken_at <= UPGRADE_PROTECTION
     }
     return lambda snapshot: reasons.get(snapshot.summary.id)
 
@@ -582,7 +586,7 @@ class _CountedRule:
 
 
 def _keep_within_rule(eligible: Sequence[Snapshot], length: timedelta) -> _Rule:
-    newest = next((snapshot.taken_at for snapshot in eligible if snapshot.is_verified), None)
+    newest = next((snapshot.confirmed_at for snapshot in eligible if snapshot.is_verified), None)
 
     def rule(snapshot: Snapshot) -> RetentionReason:
         if newest is None or snapshot.taken_at >= newest - length:
@@ -643,7 +647,8 @@ def forecast_retention(
     def plan_after(days: int) -> RetentionPlan:
         then = now + days * _DAY
         simulated = (
-            _simulate_snapshot(newest, at) for at in _simulated_times(policy, now=now, then=then, interval=interval)
+            _simulate_snapshot(newest, at, previous_at=at - interval)
+            for at in _simulated_times(policy, now=now, then=then, interval=interval)
         )
         return decide_retention(replace(catalog, snapshots=(*present, *simulated)), policy, now=then, changes=changes)
 
@@ -695,9 +700,13 @@ def _simulated_times(
         yield now + slot * interval
 
 
-def _simulate_snapshot(template: Snapshot, at: datetime) -> Snapshot:
+def _simulate_snapshot(template: Snapshot, at: datetime, *, previous_at: datetime) -> Snapshot:
     verifications = tuple(
         template.newest_verifications[level] for level in (VerificationLevel.STORED, VerificationLevel.INTACT)
     )
-    manifest = template.manifest.replace(id=str(SnapshotId.create(at, "0" * 12)), taken_at=at, finished_at=at)
+    snapshot_id, parent_id = (str(SnapshotId.create(time, "0" * 12)) for time in (at, previous_at))
+    ancestry = template.summary.ancestry
+    if ancestry is not None:
+        ancestry = ancestry.replace(parent=parent_id, backed_up_seconds=None)
+    manifest = template.manifest.replace(id=snapshot_id, taken_at=at, finished_at=at, ancestry=ancestry)
     return Snapshot.of(manifest, verifications)

@@ -25,7 +25,7 @@ def latest_undo_cutoff(catalog: Catalog, pruned_ids: Collection[SnapshotId], *, 
     `pruned_ids` are the snapshots in `catalog` that count as deleted.
     """
     verified_times = [
-        snapshot.taken_at
+        snapshot.confirmed_at
         for snapshot in catalog.snapshots
         if snapshot.is_verified and not is_in_future(snapshot.taken_at, now=now)
     ]

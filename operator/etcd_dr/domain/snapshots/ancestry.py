@@ -10,7 +10,7 @@ from enum import StrEnum
 from functools import lru_cache
 from typing import Annotated
 
-from pydantic import AfterValidator, AwareDatetime
+from pydantic import AfterValidator, AwareDatetime, Field
 
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.records import StoredRecord
@@ -54,7 +54,7 @@ class ForkCause(StrEnum):
     RESTORE = "restore"
     """A recovery, or another restore that is not known to have lost data."""
     CLONE = "clone"
-    """The data appeared on other machines."""
+    """The data appeared on other machines. Without `Ancestry.clone`, the cluster has moved there."""
 
     @property
     def is_unintended(self) -> bool:
@@ -72,6 +72,8 @@ class Fork(StoredRecord):
     """The ID of the recovery that started the history. If that recovery is aborted, the history is abandoned."""
     logged_until: Annotated[AwareDatetime, AfterValidator(validate_year)] | None = None
     """The end of the preceding history's change log, if that log has writes that this history lacks."""
+    shared_revision: int | None = Field(default=None, exclude_if=lambda value: value is None)
+    """The revision of the newest earlier snapshot whose data this history is known to have, if it lacks later data."""
 
 
 class Ancestry(StoredRecord):
@@ -88,3 +90,6 @@ class Ancestry(StoredRecord):
     """The ID of the history's newest snapshot with `is_confirmed`."""
     clone: StoredSnapshotId | None = None
     """The ID of the clone's first snapshot, or None if the snapshot is from the cluster itself."""
+    backed_up_seconds: int | None = Field(default=None, exclude_if=lambda value: value is None)
+    """How long a history that needs acceptance had been backed up when `parent` was taken. Each interval between two
+    snapshots counts as at most seven days."""

@@ -20,7 +20,7 @@ from datetime import datetime, timedelta
 from functools import cached_property
 from itertools import takewhile
 from operator import attrgetter
-from typing import Literal
+from typing import ClassVar, Literal
 
 from pydantic import AwareDatetime, Field
 
@@ -75,6 +75,34 @@ class ClusterMarker(StoredRecord):
     etcd_cluster_ids: tuple[str, ...]
     created_at: AwareDatetime
     created_by: str
+
+    @property
+    def trusted_ids(self) -> tuple[str, ...]:
+        return self.etcd_cluster_ids
+
+    def if_untrusted(self) -> UntrustedMarker:
+        return UntrustedMarker(**dict(self))
+
+
+class UntrustedMarker(ClusterMarker):
+    """A marker that lacks a required signature. It keeps other clusters out of the store, but a recovery ignores its IDs.
+
+    Another cluster with the same name has its own signing key, so its marker is never trusted.
+    """
+
+    is_trusted: ClassVar[bool] = False
+    signed_ids: tuple[str, ...] = Field(default=(), exclude=True)
+    """The IDs of the trusted markers that were merged with this one."""
+
+    @property
+    def trusted_ids(self) -> tuple[str, ...]:
+        return self.signed_ids
+
+
+def saved_cluster_ids(snapshots: Sequence[Snapshot]) -> tuple[str, ...]:
+    """Return the cluster IDs that had claimed the prefix when etcd-dr took these snapshots, in the same order."""
+    saved = (snapshot.summary for snapshot in snapshots if snapshot.summary.source_kind != "import")
+    return tuple(dict.fromkeys(filter(None, (summary.cluster_id or summary.talos_ca for summary in saved))))
 
 
 def expired_external_backups(snapshots: Sequence[Snapshot]) -> tuple[Snapshot, ...]:
@@ -233,6 +261,8 @@ class Catalog:
     """The clone that `snapshots` belong to, or None for the cluster itself."""
     is_located: bool = False
     """Whether the machines in question have determined `clone`."""
+    left_behind: tuple[Snapshot, ...] = ()
+    """The last history of the machines in question, if the cluster appears to have moved away from them."""
 
     @cached_property
     def trusted(self) -> tuple[Snapshot, ...]:
@@ -244,7 +274,7 @@ class Catalog:
 
     def of_clone(self, clone: str | None) -> Catalog:
         """Return the catalog of a clone, or with None, of the cluster itself."""
-        if not any(snapshot.summary.is_clone for snapshot in self.trusted):
+        if not any(snapshot.summary.may_be_clone for snapshot in self.trusted):
             return self
         own = tuple(snapshot for snapshot in self.trusted if self.clone_of(snapshot) == clone)
         elsewhere = tuple(snapshot for snapshot in self.trusted if self.clone_of(snapshot) != clone)
@@ -254,10 +284,11 @@ class Catalog:
 
     def seen_from(self, members: Sequence[MemberUrls]) -> Catalog:
         """Return the catalog of the cluster or clone on these machines, or this catalog if they are unknown."""
-        head = self.tree.head_on(members) if self.elsewhere else None
+        head = self.tree.head_on(members) if self.elsewhere or self.tree.left_behind else None
         if head is None or match_machines(head.tip.manifest.topology, members) is MachineMatch.UNKNOWN:
             return self
-        return replace(self.of_clone(head.clone), is_located=True)
+        left_behind = tuple(head.snapshots) if head in self.tree.left_behind else ()
+        return replace(self.of_clone(head.clone), is_located=True, left_behind=left_behind)
 
     def around(self, snapshot_id: str) -> Catalog:
         """Return the catalog of the cluster or clone that has this snapshot."""

@@ -14,6 +14,7 @@ from enum import IntEnum
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.snapshots.ancestry import Ancestry, Fork, ForkCause, Relation
 from etcd_dr.domain.snapshots.history_tree import HistoryBranch, HistoryTree
+from etcd_dr.domain.snapshots.machines import machine_hosts
 from etcd_dr.domain.snapshots.recovery_facts import RecordedRecovery, RecoveryEnd
 from etcd_dr.domain.snapshots.revision_bump import is_restored, revision_of, share_raft_log, share_restore
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -27,15 +28,19 @@ class DescentEvidence:
     - `has_last_write` is true if the new snapshot has the write at the stored snapshot's revision.
     - `may_lag` is true if a lower revision does not show a loss.
     - `logged_until` is the end of the stored snapshot's change log, if the new snapshot lacks its last write.
+    - `shared_revision` is the revision of the newest snapshot up to the stored one whose last write the new one has.
     """
 
     sample: ClusterMatch = ClusterMatch.UNKNOWN
     has_last_write: bool = False
     may_lag: bool = False
     logged_until: datetime | None = None
+    shared_revision: int | None = None
 
 
 CompareWith = Callable[[Snapshot], DescentEvidence]
+StillRuns = Callable[[Snapshot], bool]
+"""Returns whether a stored snapshot's cluster is known to be running at the addresses that it had then."""
 
 
 class _Descent(IntEnum):
@@ -47,10 +52,22 @@ class _Descent(IntEnum):
     HAS_ALL_DATA = 4
 
 
-def decide_ancestry(snapshot: Snapshot, tree: HistoryTree, compare: CompareWith, *, by_recovery: bool) -> Ancestry:
+def decide_ancestry(
+    snapshot: Snapshot,
+    tree: HistoryTree,
+    compare: CompareWith,
+    *,
+    by_recovery: bool,
+    still_runs: StillRuns = lambda _: False,
+) -> Ancestry:
     """Return the ancestry to record. `by_recovery` is true if a recovery takes the snapshot."""
     head = tree.head_on(snapshot.manifest.topology)
-    head = head or next((other for other in tree.heads if _has_reconfigured(other.tip, snapshot)), None)
+    moved = _find_moved(snapshot, head, tree, compare, still_runs)
+    if moved is not None and moved.clone is None and not moved.is_disputed and _could_be_copy(snapshot, moved):
+        # A separate history keeps the last snapshot from the old address, in case the original is still in use.
+        move = Fork(cause=ForkCause.CLONE, after=moved.tip.summary.id)
+        return _forked(snapshot, follow_history(snapshot, moved, compare), move)
+    head = moved or head
     source = head or tree.current() or next(iter(tree.heads), None)
     if source is None:
         return first_ancestry(snapshot)
@@ -61,8 +78,10 @@ def decide_ancestry(snapshot: Snapshot, tree: HistoryTree, compare: CompareWith,
             snapshot, ancestry, Fork(cause=ForkCause.RESTORE, after=source.tip.summary.id, recovery=recovery.id)
         )
     elif head is None and not by_recovery:
-        ancestry = _forked(snapshot, ancestry, Fork(cause=ForkCause.CLONE, after=source.tip.summary.id))
-        ancestry = ancestry.replace(clone=snapshot.summary.id)
+        fork = Fork(
+            cause=ForkCause.CLONE, after=source.tip.summary.id, shared_revision=compare(source.tip).shared_revision
+        )
+        ancestry = _forked(snapshot, ancestry, fork).replace(clone=snapshot.summary.id)
     # Recovering a clone on its own machines does not move the cluster there.
     has_moved = head is None if by_recovery or recovery else snapshot.summary.is_confirmed
     return ancestry.replace(clone=None) if has_moved else ancestry
@@ -82,7 +101,12 @@ def follow_history(snapshot: Snapshot, head: HistoryBranch, compare: CompareWith
     if descent is _Descent.LACKS_DATA:
         is_new_restore = _is_restored(snapshot) and not share_restore(parent, snapshot)
         cause = ForkCause.OLDER_RESTORE if is_new_restore else ForkCause.LOSS
-        fork = Fork(cause=cause, after=parent.summary.id, logged_until=evidence.logged_until)
+        fork = Fork(
+            cause=cause,
+            after=parent.summary.id,
+            logged_until=evidence.logged_until,
+            shared_revision=evidence.shared_revision,
+        )
         return _forked(snapshot, ancestry.replace(relation=Relation.FORKS), fork)
     if descent is _Descent.RESTORED:
         # Restoring the data of a disputed history does not accept that history.
@@ -95,7 +119,8 @@ def follow_history(snapshot: Snapshot, head: HistoryBranch, compare: CompareWith
 
 def _forked(snapshot: Snapshot, ancestry: Ancestry, fork: Fork | None) -> Ancestry:
     summary = snapshot.summary
-    return ancestry.replace(history=summary.id, fork=fork, accepted_by=summary.id if summary.is_confirmed else None)
+    accepted_by = summary.id if summary.is_confirmed else None
+    return ancestry.replace(history=summary.id, fork=fork, accepted_by=accepted_by, backed_up_seconds=None)
 
 
 def _choose_parent(snapshot: Snapshot, head: HistoryBranch, compare: CompareWith) -> HistoryBranch:
@@ -136,13 +161,45 @@ def _is_restored(snapshot: Snapshot) -> bool:
     return is_restored(revision_of(snapshot), entries=snapshot.summary.consistent_index)
 
 
-def _has_reconfigured(earlier: Snapshot, snapshot: Snapshot) -> bool:
-    """Return whether the same running cluster has replaced its members or changed their addresses.
+def _find_moved(
+    snapshot: Snapshot, head: HistoryBranch | None, tree: HistoryTree, compare: CompareWith, still_runs: StillRuns
+) -> HistoryBranch | None:
+    """Return the history whose cluster continues at the snapshot's addresses. `head` is the last history there."""
+    if head is None:
+        candidates = tree.heads
+    elif head in tree.left_behind:
+        # The member has returned to an earlier address only if it has the writes that it received elsewhere.
+        candidates = [h for h in tree.heads if h.clone is None and revision_of(h.tip) > revision_of(head.tip)]
+    else:
+        return None
+    return next(
+        (other for other in candidates if _continues(other.tip, snapshot, compare) and not still_runs(other.tip)), None
+    )
 
-    A copied disk needs --force-new-cluster to start at another address, so such a clone has exactly one old member.
+
+def _continues(earlier: Snapshot, snapshot: Snapshot, compare: CompareWith) -> bool:
+    """Return whether the same cluster has replaced its members, or its members have changed their addresses.
+
+    A copied disk needs --force-new-cluster to start without its peers, so such a clone has exactly one old member.
     """
+    if not share_raft_log(earlier, snapshot):
+        return False
+    if _count_old_members(earlier, snapshot) != 1:
+        return True
+    was_alone = len(earlier.manifest.topology) == 1
+    return was_alone and _judge(earlier, snapshot, compare(earlier)) >= _Descent.SAME_LOG
+
+
+def _could_be_copy(snapshot: Snapshot, moved: HistoryBranch) -> bool:
+    """Return whether the only member is on another host, where it may run a copy of the original's disk."""
+    earlier = moved.tip
+    is_same_host = machine_hosts(earlier.manifest.topology) == machine_hosts(snapshot.manifest.topology)
+    return _count_old_members(earlier, snapshot) == 1 and not is_same_host
+
+
+def _count_old_members(earlier: Snapshot, snapshot: Snapshot) -> int:
     old_ids = {member.id for member in earlier.manifest.topology}
-    return share_raft_log(earlier, snapshot) and sum(member.id in old_ids for member in snapshot.manifest.topology) != 1
+    return sum(member.id in old_ids for member in snapshot.manifest.topology)
 
 
 def _find_recovery(snapshot: Snapshot, head: HistoryBranch, tree: HistoryTree) -> RecordedRecovery | None:

@@ -5,14 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from itertools import takewhile
+from operator import attrgetter
 
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.snapshots.ancestry import Ancestry, Fork
+from etcd_dr.domain.snapshots.ancestry import Ancestry, Fork, ForkCause
 from etcd_dr.domain.snapshots.machines import MachineMatch, MemberUrls, match_machines
 from etcd_dr.domain.snapshots.recovery_facts import RecordedRecovery, RecoveryEnd
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 _ACCEPT_AFTER = timedelta(days=30)
+_MAX_COUNTED_INTERVAL = timedelta(days=7)
+"""A jump of the clock looks like one long interval between two snapshots, so no interval may count for more."""
 
 
 @dataclass(eq=False)
@@ -22,6 +26,8 @@ class HistoryBranch:
     - `snapshots` are ordered oldest first, and omit any snapshot that is behind an earlier one.
     - `before` is the best snapshot of `parent` at the time of the fork.
     - `wanted_from` is the first snapshot that shows that the user wants this history.
+    - `established_by` is the snapshot that first showed 30 days of backups, which the next one then confirmed.
+    - `backed_up_for` is how long a history that lacks data had been backed up when its last snapshot was taken.
     """
 
     id: str
@@ -33,6 +39,8 @@ class HistoryBranch:
     snapshots: list[Snapshot] = field(default_factory=list, repr=False)
     accepted_by: str | None = None
     wanted_from: Snapshot | None = field(default=None, repr=False)
+    established_by: str | None = None
+    backed_up_for: timedelta = timedelta(0)
 
     @property
     def tip(self) -> Snapshot:
@@ -57,6 +65,11 @@ class HistoryBranch:
     def is_disputed(self) -> bool:
         return self.lacks_data and self.wanted_from is None
 
+    @property
+    def is_unconfirmed_move(self) -> bool:
+        """Whether the only member has another address now. A copy of its disk looks the same until both are backed up."""
+        return self.fork is not None and self.fork.cause is ForkCause.CLONE and not (self.clone or self.accepted_by)
+
     def lineage(self) -> Iterator[HistoryBranch]:
         """Yield this history and its ancestors, newest first."""
         branch: HistoryBranch | None = self
@@ -76,8 +89,28 @@ class HistoryBranch:
     def continued(self) -> Ancestry:
         """Return the ancestry that the history's next snapshot inherits."""
         return Ancestry(
-            parent=self.tip.summary.id, history=self.id, fork=self.fork, accepted_by=self.accepted_by, clone=self.clone
+            parent=self.tip.summary.id,
+            history=self.id,
+            fork=self.fork,
+            accepted_by=self.accepted_by,
+            clone=self.clone,
+            backed_up_seconds=int(self.backed_up_for.total_seconds())
+            if self.lacks_data and not self.accepted_by
+            else None,
         )
+
+    def count_backup_time(self, snapshot: Snapshot, ancestry: Ancestry) -> timedelta:
+        """Update `backed_up_for`, and return the time that both the snapshot and its parent show to have passed."""
+        if ancestry.parent is None or ancestry.history == snapshot.summary.id:
+            return timedelta(0)
+        parent_at = SnapshotId.parse(ancestry.parent).taken_at
+        if ancestry.backed_up_seconds is not None and not self.is_inferred:
+            until_parent = timedelta(seconds=ancestry.backed_up_seconds)
+        else:
+            until_parent = min(parent_at, snapshot.taken_at) - self.started_at
+        interval = snapshot.summary.taken_at - parent_at  # It is negative after a fast clock has been corrected.
+        self.backed_up_for = until_parent + max(-_MAX_COUNTED_INTERVAL, min(interval, _MAX_COUNTED_INTERVAL))
+        return min(until_parent, self.backed_up_for)
 
 
 @dataclass
@@ -99,9 +132,18 @@ class HistoryTree:
         clones = dict.fromkeys(branch.clone for branch in reversed(self.branches))
         return [head for head in map(self.current, clones) if head is not None]
 
+    @property
+    def left_behind(self) -> list[HistoryBranch]:
+        """The histories on the machines that the cluster appears to have moved from, starting with the last."""
+        current = self.current()
+        moves = takewhile(attrgetter("is_unconfirmed_move"), current.lineage() if current is not None else ())
+        return [move.parent for move in moves if move.parent is not None]
+
     def head_on(self, members: Sequence[MemberUrls]) -> HistoryBranch | None:
-        """Return the current history of these machines, or None if they are known to be other machines."""
-        matches = {head: match_machines(head.tip.manifest.topology, members) for head in self.heads}
+        """Return the last history of these machines, or None if they are known to be other machines."""
+        matches = {
+            head: match_machines(head.tip.manifest.topology, members) for head in (*self.heads, *self.left_behind)
+        }
         best = max(matches.values(), default=MachineMatch.NONE)
         if best is MachineMatch.UNKNOWN:
             return next((head for head in matches if head.clone is None and matches[head] is best), None)
@@ -116,19 +158,29 @@ class HistoryTree:
     def add(self, snapshot: Snapshot, branch: HistoryBranch, ancestry: Ancestry) -> None:
         summary = snapshot.summary
         self.branch_of[summary.id] = branch
-        if ancestry.clone is None:
-            branch.clone = None
+        if ancestry.clone is None or branch.is_unconfirmed_move:
+            branch.clone = ancestry.clone
         branch.accepted_by = ancestry.accepted_by or branch.accepted_by
-        if branch.is_disputed and (
-            branch.accepted_by or snapshot.accepts_history or snapshot.taken_at - branch.started_at >= _ACCEPT_AFTER
-        ):
-            branch.wanted_from = snapshot
+        if branch.lacks_data:
+            is_established = branch.count_backup_time(snapshot, ancestry) >= _ACCEPT_AFTER
+            if branch.is_disputed and (branch.accepted_by or snapshot.accepts_history or is_established):
+                branch.wanted_from = snapshot
+                branch.established_by = ancestry.parent if is_established else None
         if branch.snapshots and summary.revision < branch.tip.summary.revision:
             self.outdated_ids.add(summary.id)
             return
         branch.snapshots.append(snapshot)
         if not self.branches or self.branches[-1] is not branch:
+            self._reveal_clone(original=branch)
             self.branches = [*(other for other in self.branches if other is not branch), branch]
+
+    def _reveal_clone(self, *, original: HistoryBranch) -> None:
+        """If a history continues on the machines that it seemed to have left, the other machines run a copy."""
+        current = self.current()
+        if current is not None and original in self.left_behind:
+            copies = list(takewhile(lambda branch: branch is not original, current.lineage()))
+            for copy in copies:
+                copy.clone = copies[-1].id
 
     def _find_parent(self, ancestry: Ancestry) -> HistoryBranch | None:
         """If the last snapshot before the fork was deleted, use the newest history that existed at that time."""

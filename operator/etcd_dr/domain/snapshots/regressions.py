@@ -30,7 +30,7 @@ def find_regressions(snapshots: Sequence[Snapshot]) -> Iterator[Finding]:
     newest = next(filter(_is_comparable, reversed(snapshots)), None)
     if newest is None:
         return
-    since = newest.taken_at - _BASELINE_PERIOD
+    since = newest.confirmed_at - _BASELINE_PERIOD
     first = next(
         index for index, snapshot in enumerate(snapshots) if snapshot.taken_at >= since and _is_comparable(snapshot)
     )

@@ -14,16 +14,12 @@ Manifests written before December 2026 lack the entry count, so a heuristic is u
 the database was compacted past it and few writes followed (under a minute's worth at the implied write rate). This
 misclassifies a burst of a million writes followed by an idle period. All other jumps count as writes, because bumping
 too far does little harm, whereas bumping too little hides changes from watches.
-
-Manual restores often skip the bump. The old and new histories then share revision numbers, so the user must choose
-between them.
 """
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime
 from math import ceil
 from typing import NamedTuple
@@ -107,15 +103,26 @@ def revisions_per_second(snapshots: Sequence[Snapshot]) -> float | None:
 
 
 def share_history(older: Snapshot, newer: Snapshot) -> bool:
-    """Return whether `older` and `newer` are from the same cluster, with no restore in between."""
+    """Return whether `older` and `newer` are from the same cluster, with no restore or loss in between."""
     before = older.summary
     after = newer.summary
     revisions = after.revision - before.revision
-    if older.summary.cluster_id != newer.summary.cluster_id or revisions < 0:
+    if before.cluster_id != after.cluster_id or revisions < 0 or _records_loss_since(older, newer):
         return False
     if after.consistent_index is None:
         return not _appears_bumped(older, newer)
     return revisions <= max(0, after.consistent_index - (before.consistent_index or 0))
+
+
+def _records_loss_since(older: Snapshot, newer: Snapshot) -> bool:
+    """An old copy of a disk keeps its Raft log, so only the recorded fork shows that it has overtaken the lost data."""
+    ancestry = newer.summary.ancestry
+    if ancestry is None or ancestry.fork is None or not ancestry.fork.cause.is_unintended:
+        return False
+    earlier = older.summary.ancestry
+    if earlier is None or earlier.history is None:
+        return older.summary.id <= ancestry.fork.after
+    return earlier.fork is None or earlier.fork.after != ancestry.fork.after
 
 
 def _appears_bumped(older: Snapshot, newer: Snapshot) -> bool:
@@ -183,54 +190,6 @@ def written_ranges(snapshots: Sequence[Snapshot]) -> Iterator[WrittenRevisions]:
         yield written_range(database.revision, entries=entries)
 
 
-@dataclass(frozen=True, slots=True)
-class RevisionHistory:
-    """A cluster's snapshots (oldest first) and revision range for one period between restores."""
-
-    snapshots: tuple[Snapshot, ...]
-    written: WrittenRevisions
-
-    def excludes(self, snapshot: Snapshot, revision: int) -> bool:
-        """Return whether `snapshot` is from another history and so cannot be used to restore `revision`."""
-        return revision > self.written.after and snapshot not in self.snapshots and not snapshot.summary.is_imported
-
-    def supersedes(self, snapshot: Snapshot, revision: int) -> bool:
-        """Return whether `snapshot` is from an earlier history and so cannot be used to restore `revision`."""
-        return self.excludes(snapshot, revision) and snapshot.order < self.snapshots[0].order
-
-
-def histories_with(revision: int, snapshots: Sequence[Snapshot], *, logged: Mapping[str, int]) -> list[RevisionHistory]:
-    """Return the cluster histories that contain `revision`, oldest first.
-
-    Several can match if the cluster was restored without a revision bump.
-    """
-    histories = revision_histories(snapshots, logged=logged)
-    return [history for history in histories if history.written.after < revision <= history.written.up_to]
-
-
-def revision_histories(snapshots: Sequence[Snapshot], *, logged: Mapping[str, int]) -> list[RevisionHistory]:
-    """Return all histories of a cluster, oldest first. Manually imported snapshots are ignored.
-
-    `logged` maps each snapshot ID to the last revision in that snapshot's change log.
-    """
-    histories: list[RevisionHistory] = []
-    for snapshot, written in zip(snapshots, written_ranges(snapshots), strict=True):
-        if snapshot.summary.is_imported:
-            continue
-        up_to = max(written.up_to, logged.get(snapshot.summary.id, 0))
-        continued = next(
-            (history for history in reversed(histories) if share_raft_log(history.snapshots[-1], snapshot)), None
-        )
-        if continued is None:
-            histories.append(RevisionHistory((snapshot,), WrittenRevisions(_restored_from(written, histories), up_to)))
-        else:
-            up_to = max(up_to, continued.written.up_to)
-            histories[histories.index(continued)] = RevisionHistory(
-                (*continued.snapshots, snapshot), WrittenRevisions(continued.written.after, up_to)
-            )
-    return histories
-
-
 def share_raft_log(older: Snapshot, newer: Snapshot) -> bool:
     """Return whether two snapshots come from the same cluster, with no restore between them.
 
@@ -244,18 +203,15 @@ def share_raft_log(older: Snapshot, newer: Snapshot) -> bool:
     return 0 <= revision_of(newer) - revision_of(older) <= newer_index - older_index
 
 
-def _restored_from(written: WrittenRevisions, histories: Iterable[RevisionHistory]) -> int:
+def restored_revision(written: WrittenRevisions, known_revisions: Iterable[int]) -> int:
     """Return the revision that the cluster was restored from.
 
-    `written.after` is only an estimate. If a snapshot's revision is within a tolerance of that estimate, the snapshot's
-    revision is returned instead.
+    `written.after` is only an estimate. If a known revision is within a tolerance of it, that revision is returned.
     """
-    slack = _slack(written)
-    revisions = (revision_of(snapshot) for history in histories for snapshot in history.snapshots)
-    return min(
-        (revision for revision in revisions if written.after <= revision <= written.after + slack),
-        default=written.after,
-    )
+    if written.after <= INITIAL_REVISION:
+        return written.after
+    highest = min(written.after + _slack(written), written.up_to)
+    return min((known for known in known_revisions if written.after <= known <= highest), default=written.after)
 
 
 def revisions_between(written: Iterable[WrittenRevisions], *, after: int, up_to: int) -> int | None:

@@ -17,6 +17,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from types import MappingProxyType
 
 from etcd_dr.domain.backup_names import MONTHS, ZONE_OFFSET_HOURS, time_in_name
@@ -25,13 +26,8 @@ from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry
 from etcd_dr.domain.snapshots.clones import describe_machines
 from etcd_dr.domain.snapshots.relative_time import parse_relative_time
-from etcd_dr.domain.snapshots.revision_bump import (
-    RevisionHistory,
-    histories_with,
-    revision_of,
-    revisions_between,
-    written_ranges,
-)
+from etcd_dr.domain.snapshots.revision_bump import revision_of, revisions_between, written_ranges
+from etcd_dr.domain.snapshots.revision_ranges import RevisionRange, revision_ranges
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.timeline import ACCEPT_HINT
 from etcd_dr.domain.text import common_prefix, format_count, format_duration, format_timestamp, singular_or_plural
@@ -475,7 +471,7 @@ def _at_revision(catalog: Catalog, revision: int, by: datetime | None) -> Snapsh
     ]
     if history is not None:
         # By the specified time, the cluster may have had a later history that is not known to contain the revision.
-        is_excluded = history.excludes if by is None else history.supersedes
+        is_excluded = history.excludes if by is None else partial(history.supersedes, at=by)
         candidates = [snapshot for snapshot in candidates if not is_excluded(snapshot, revision_of(snapshot))]
     if not candidates:
         lowest = sorted(catalog.snapshots, key=revision_of)[:1]
@@ -502,17 +498,19 @@ def find_unique_history(
     at: datetime | None = None,
     logged: Mapping[str, int] = MappingProxyType({}),
     revision_time: Callable[[Sequence[Snapshot]], datetime | None] = lambda _: None,
-) -> RevisionHistory | None:
+) -> RevisionRange | None:
     """Return the cluster history that contains the revision, or None.
 
     Raises RevisionAmbiguous if several histories match, so that an abandoned history is never restored by accident. The
     `revision_time` callback takes a history's snapshots and looks up the revision's timestamp in the change log.
 
-    If `at` is specified, returns the newest matching history that had a snapshot by that time, and never raises.
+    If `at` is specified, returns the matching history that had the last snapshot by that time, and never raises.
     """
-    histories = histories_with(revision, catalog.snapshots, logged=logged)
+    ranges = revision_ranges(catalog.tree, catalog.snapshots, logged=logged)
+    histories = [history for history in ranges if history.written.after < revision <= history.written.up_to]
     if at is not None:
-        return next((history for history in reversed(histories) if history.snapshots[0].taken_at <= at), None)
+        last_orders = {history: last.order for history in histories if (last := history.last_by(at)) is not None}
+        return max(last_orders, key=last_orders.__getitem__, default=None)
     if len(histories) < 2:
         return histories[0] if histories else None
     choices: list[tuple[str, str]] = []

@@ -12,6 +12,7 @@ from typing import Protocol, TypeVar
 
 from pydantic import Field
 
+from etcd_dr.domain.clock_skew import MAX_CLOCK_SKEW
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.expectations import ControlPlaneFacts, Expectations
@@ -163,6 +164,17 @@ class Snapshot:
     @cached_property
     def taken_at(self) -> datetime:
         return self.summary.taken_at - self.clock_lead
+
+    @property
+    def confirmed_at(self) -> datetime:
+        """The latest time that both this snapshot and its parent show to have been reached.
+
+        Measure expiry from this time instead of `taken_at`, so that one wrong clock reading cannot delete a backup.
+        """
+        ancestry = self.summary.ancestry
+        if ancestry is None or ancestry.parent is None:
+            return self.taken_at
+        return min(self.taken_at, SnapshotId.parse(ancestry.parent).taken_at + MAX_CLOCK_SKEW)
 
     @property
     def finished_at(self) -> datetime:

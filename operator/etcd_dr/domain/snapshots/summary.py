@@ -16,7 +16,7 @@ from pydantic import AwareDatetime
 
 from etcd_dr.domain.kubernetes_version import sorted_versions
 from etcd_dr.domain.nodes.expectations import Expectations
-from etcd_dr.domain.snapshots.ancestry import Ancestry
+from etcd_dr.domain.snapshots.ancestry import Ancestry, ForkCause
 from etcd_dr.domain.snapshots.file_coverage import machine_config_hosts, rate_files
 from etcd_dr.domain.snapshots.manifest import (
     SAFETY_LABEL,
@@ -161,6 +161,12 @@ class SnapshotSummary(NamedTuple):
     def is_clone(self) -> bool:
         """Whether the machines counted as a clone when the snapshot was taken."""
         return self.ancestry is not None and self.ancestry.clone is not None
+
+    @property
+    def may_be_clone(self) -> bool:
+        """Whether the snapshot is from other machines than its ancestors. Later snapshots can reveal a clone."""
+        fork = self.ancestry.fork if self.ancestry is not None else None
+        return self.is_clone or (fork is not None and fork.cause is ForkCause.CLONE)
 
     @property
     def is_safety_snapshot(self) -> bool:

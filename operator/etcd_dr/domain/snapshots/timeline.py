@@ -196,12 +196,16 @@ class Timeline:
 
         return set(back_to_accepted_loss())
 
+    @cached_property
+    def _before_move(self) -> list[HistoryBranch]:
+        return self.tree.left_behind if self.head is self.tree.current() else []
+
     def _is_regular(self, snapshot: Snapshot) -> bool:
         return not snapshot.summary.is_safety_snapshot and snapshot.summary.id not in self.tree.outdated_ids
 
     def _is_current(self, snapshot: Snapshot) -> bool:
         if (branch := self.tree.branch_of.get(snapshot.summary.id)) is not None:
-            return branch in self.plausible_branches
+            return branch in self.plausible_branches or branch in self._before_move
         oldest = next(iter(self.plausible_branches), None)
         return oldest is None or oldest.parent is None or snapshot.order >= oldest.snapshots[0].order
 

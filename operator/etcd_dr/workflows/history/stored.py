@@ -18,7 +18,8 @@ from etcd_dr.domain.database import KeyVersion, parse_record_key
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.timeline import ObservedChange
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.revision_bump import RevisionHistory, histories_with, revision_of, share_history
+from etcd_dr.domain.snapshots.revision_bump import revision_of, share_history
+from etcd_dr.domain.snapshots.revision_ranges import RevisionRange, revision_ranges
 from etcd_dr.domain.snapshots.selection import AtRevision
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.ports.etcd import DatabaseHistory
@@ -151,8 +152,8 @@ class StoredHistory:
             if snapshot.id not in covered:
                 sources.append(self._snapshot_source(snapshot))
             for source in sources:
-                if history is not None and history.excludes(snapshot, source.until):
-                    source.until = history.written.after
+                if history is not None and history.reuses(snapshot, source.until):
+                    source.until = history.shared_with(snapshot) or 0
                     source.taken_at = None
                 if source.after <= source.until:
                     yield source
@@ -221,7 +222,7 @@ class StoredHistory:
         history = self._current_history()
         for span, bases in self.spans_with_bases:
             revisions = [revision for revision, _ in changes if span.first <= revision <= span.last]
-            if not revisions or (history is not None and history.excludes(bases[0], max(revisions))):
+            if not revisions or (history is not None and history.reuses(bases[0], max(revisions))):
                 continue
             for change in self.log_reader.changes_between(
                 _RangeFilter(key_range), span, after=min(revisions) - 1, until=max(revisions)
@@ -250,12 +251,9 @@ class StoredHistory:
     def spans_with_bases(self) -> list[tuple[LogSpan, list[Snapshot]]]:
         return [(span, bases) for span in self.spans if (bases := span.bases(self.catalog.snapshots))]
 
-    def _current_history(self) -> RevisionHistory | None:
-        if not self.snapshots:
-            return None
-        newest = self.snapshots[-1]
-        histories = histories_with(revision_of(newest), self.snapshots, logged={})
-        return next((history for history in histories if newest in history.snapshots), None)
+    def _current_history(self) -> RevisionRange | None:
+        histories = revision_ranges(self.catalog.tree, self.snapshots)
+        return next((history for history in histories if self.snapshots[-1] in history), None)
 
     def _snapshot_source(self, snapshot: Snapshot, *, after: int = 0) -> DatabaseSource:
         return DatabaseSource(

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from itertools import islice
 from pathlib import Path
 
 from etcd_dr import boltdb
@@ -18,9 +19,10 @@ from etcd_dr.domain.object_keys import KUBE_SYSTEM_SUFFIX
 from etcd_dr.domain.protobuf import encode_field
 from etcd_dr.domain.snapshots.ancestry import Ancestry
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.descent import DescentEvidence, decide_ancestry
+from etcd_dr.domain.snapshots.descent import DescentEvidence, StillRuns, decide_ancestry
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.revision_bump import revision_of
+from etcd_dr.domain.snapshots.revision_ranges import revision_ranges
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import StoreError
 from etcd_dr.workflows.archive import Archive
@@ -28,6 +30,7 @@ from etcd_dr.workflows.changes.read import UNUSABLE_SEGMENT_ERRORS, read_change_
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 _EVENT_RECORD_FIELD = 2
+_MAX_COMPARED_SNAPSHOTS = 100
 
 
 @dataclass(frozen=True)
@@ -114,9 +117,29 @@ class Predecessors:
             evidence = database.compare_history(tip)
             if (end := self.log_ends.get(tip)) is not None and database.lacks_end_of(end):
                 evidence = replace(evidence, logged_until=end.until.replace(microsecond=0))
+            is_behind = database.versions.revision < revision_of(tip)
+            if is_behind or evidence.logged_until is not None or evidence.sample is ClusterMatch.DIFFERENT:
+                evidence = replace(evidence, shared_revision=self._find_shared_revision(database, tip))
             self._evidence[tip] = evidence
 
-    def decide(self, manifest: Manifest, *, by_recovery: bool) -> Ancestry:
+    def _find_shared_revision(self, database: NewDatabase, tip: Snapshot) -> int | None:
+        """Return the revision of the newest snapshot in the history of `tip` whose last write the database has."""
+        history = next((h for h in revision_ranges(self.catalog.tree, self.catalog.trusted) if tip in h), None)
+        candidates = (
+            stored
+            for stored in reversed(self.catalog.trusted)
+            if revision_of(stored) <= database.versions.revision
+            and not stored.summary.is_imported
+            and history is not None
+            and not history.excludes(stored, revision_of(stored))
+        )
+        for stored in islice(candidates, _MAX_COMPARED_SNAPSHOTS):
+            evidence = database.compare_history(stored)
+            if evidence.has_last_write and evidence.sample is ClusterMatch.SAME:
+                return revision_of(stored)
+        return None
+
+    def decide(self, manifest: Manifest, *, by_recovery: bool, still_runs: StillRuns) -> Ancestry:
         """Return the ancestry of the database that was last passed to `compare`."""
         if self.error is not None:
             return Ancestry()
@@ -127,11 +150,14 @@ class Predecessors:
             is_behind_log = manifest.may_lag and end is not None and manifest.database.revision < end.last_revision
             return replace(evidence, logged_until=None) if is_behind_log else evidence
 
-        return decide_ancestry(Snapshot.of(manifest), self.catalog.tree, evidence_about, by_recovery=by_recovery)
+        return decide_ancestry(
+            Snapshot.of(manifest), self.catalog.tree, evidence_about, by_recovery=by_recovery, still_runs=still_runs
+        )
 
 
 def _possible_parents(catalog: Catalog) -> list[Snapshot]:
-    return [branch.tip for head in catalog.tree.heads for branch in head.plausible()]
+    tree = catalog.tree
+    return [branch.tip for head in (*tree.heads, *tree.left_behind) for branch in head.plausible()]
 
 
 def _read_log_ends(archive: Archive, catalog: Catalog) -> dict[Snapshot, SegmentRecord]:

@@ -89,6 +89,7 @@ from etcd_dr.workflows.snapshots.commit import (
 )
 from etcd_dr.workflows.snapshots.expectations import find_expectations
 from etcd_dr.workflows.snapshots.key_files import try_key_files
+from etcd_dr.workflows.snapshots.original import is_original_running
 from etcd_dr.workflows.snapshots.reprovision_check import with_reprovision_check
 from etcd_dr.workflows.snapshots.verify import VerifyDependencies
 
@@ -519,7 +520,11 @@ class _SnapshotRun:
         return snapshot
 
     def _with_ancestry(self, manifest: Manifest) -> Manifest:
-        ancestry = self.predecessors.decide(manifest, by_recovery=self.request.reason == RECOVERY_REASON)
+        ancestry = self.predecessors.decide(
+            manifest,
+            by_recovery=self.request.reason == RECOVERY_REASON,
+            still_runs=partial(is_original_running, new=manifest, connector=self.dependencies.connector),
+        )
         is_unintended = ancestry.fork is not None and ancestry.fork.cause.is_unintended and not manifest.is_confirmed
         has_diverged = is_unintended and ancestry.relation is Relation.FORKS
         return manifest.replace(ancestry=ancestry, diverges_from=ancestry.parent if has_diverged else None)

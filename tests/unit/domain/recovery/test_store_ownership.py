@@ -88,9 +88,9 @@ def test_a_peer_url_in_the_settings_or_in_the_member_list_is_a_link():
 
 @pytest.mark.parametrize(
     ("peer_urls", "has_same_client_url", "is_linked"),
-    [([DEFAULT_URL], True, True), ([DEFAULT_URL], False, False), ([DEFAULT_URL, OLD_URL], True, False)],
+    [([DEFAULT_URL], True, True), ([DEFAULT_URL], False, False), ([OLD_URL], True, True), ([OLD_URL], False, False)],
 )
-def test_a_client_url_is_a_link_only_if_all_stored_peer_urls_are_defaults(peer_urls, has_same_client_url, is_linked):
+def test_the_client_url_of_a_single_member_is_a_link(peer_urls, has_same_client_url, is_linked):
     cp1 = node()
     client_urls = cp1.launch.client_urls if has_same_client_url else ("https://old.example:2379",)
 

@@ -65,7 +65,7 @@ def test_only_a_recovery_on_new_machines_moves_the_cluster(
     fork = Fork(cause=ForkCause.CLONE, after=str(PARENT.id))
     clone = on_machine(CHILD, "staging", Ancestry(history=str(CHILD.id), fork=fork, clone=str(CHILD.id)))
     tree = build_timeline([on_machine(PARENT, "production"), clone]).tree
-    new = on_machine(snapshot("2026-08-19", revision=1000, entries=1200), host)
+    new = on_machine(snapshot("2026-08-19", revision=1000, entries=1200 if host == "staging" else 60), host)
 
     ancestry = decide_ancestry(new, tree, lambda _: DescentEvidence(), by_recovery=by_recovery)
 
@@ -77,7 +77,7 @@ def test_recovery_on_new_machines_makes_the_only_clone_the_cluster() -> None:
     clone = on_machine(PARENT, "staging", Ancestry(history=str(PARENT.id), clone=str(PARENT.id)))
     tree = build_timeline([clone]).tree
 
-    ancestry = decide_ancestry(on_machine(CHILD, "new"), tree, lambda _: DescentEvidence(), by_recovery=True)
+    ancestry = decide_ancestry(on_machine(restored("c2"), "new"), tree, lambda _: DescentEvidence(), by_recovery=True)
 
     assert ancestry.clone is None
 

@@ -193,11 +193,10 @@ GROWN = {"revision": 9500, "entries": 12_600, "keys": 5000}
     [
         pytest.param(pinned(after_reset(2)), True, id="pinned"),
         pytest.param(with_manifest(after_reset(2), is_confirmed=True), True, id="confirmed"),
-        pytest.param(after_reset(MONTH + 1), True, id="used for 30 days"),
+        pytest.param(after_reset(MONTH + 1), False, id="only one snapshot shows 30 days"),
         pytest.param(restored(2, revision=2_000_000), True, id="restored"),
         pytest.param(from_cluster(restored(2, revision=2_000_000), "old"), True, id="old data restored"),
         pytest.param(from_cluster(continued(2), "old"), True, id="old disk mounted again"),
-        pytest.param(after_reset(MONTH), False, id="used for less than 30 days"),
         pytest.param(pinned(after_reset(2), fall=DROP), False, id="pinned automatically"),
         pytest.param(pinned(safety(after_reset(2))), False, id="safety snapshot pinned"),
         pytest.param(from_cluster(restored(2, revision=2_000_000), "new"), False, id="new data restored"),
@@ -211,6 +210,16 @@ def test_resolving_a_loss(later: Snapshot, *, is_resolved: bool) -> None:
     catalog = catalog_of(last, from_cluster(after_reset(1), "new"), later)
 
     assert catalog.newest_verified is (later if is_resolved else last)
+
+
+@pytest.mark.parametrize(
+    ("hours", "is_resolved"), [((MONTH, MONTH + 1), False), ((MONTH + 1, MONTH + 2), True), ((13 * MONTH, 3), False)]
+)
+def test_two_snapshots_must_show_30_days_of_backups(hours: tuple[int, int], is_resolved: bool) -> None:
+    """The snapshots record no ancestry, like those of earlier releases."""
+    catalog = catalog_of(LAST_GOOD, after_reset(1), *sorted(map(after_reset, hours), key=lambda s: s.order))
+
+    assert (catalog.timeline.loss is None) is is_resolved
 
 
 def test_the_choices_after_an_aborted_rollback() -> None:

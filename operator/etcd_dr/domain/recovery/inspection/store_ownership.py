@@ -86,8 +86,9 @@ def _is_linked(inputs: AssessmentInput, catalog: Catalog, *, first_ids: Collecti
     stored_urls = [url for member in topology for url in member.peer_urls]
     members = observed_members(inputs.inspections, inputs.observation)
     has_peer_url = any(same_host_port(stored, url) for stored in stored_urls for m in members for url in m.peer_urls)
-    has_default_urls = all(map(is_generic_url, stored_urls))  # after a manual restore with only --data-dir
-    if has_peer_url or (has_default_urls and match_machines(topology, members) is MachineMatch.CLIENT_URL):
+    # A single member does not use its peer URL, which can be outdated, or the default after a manual restore.
+    may_be_outdated = len(topology) == 1 or all(map(is_generic_url, stored_urls))
+    if has_peer_url or (may_be_outdated and match_machines(topology, members) is MachineMatch.CLIENT_URL):
         return True
     has_old_node = any(node.launch and node.launch.peer_urls and not node.is_new_machine for node in inputs.inspections)
     return False if cluster_ids or (stored_urls and has_old_node) else None

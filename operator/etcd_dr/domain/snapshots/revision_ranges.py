@@ -1,0 +1,129 @@
+"""The revisions that each history of the tree has written.
+
+A history that starts without a revision bump reuses the revision numbers after the data that it started from. The tree
+determines which histories exist. This module only estimates where each one leaves its predecessor, and prefers an
+estimate that is too low: a revision is then reported as ambiguous, and never read from the wrong history.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from functools import cached_property
+from types import MappingProxyType
+
+from etcd_dr.domain.snapshots.ancestry import ForkCause, Relation
+from etcd_dr.domain.snapshots.history_tree import HistoryBranch, HistoryTree
+from etcd_dr.domain.snapshots.revision_bump import (
+    WrittenRevisions,
+    restored_revision,
+    revision_of,
+    share_raft_log,
+    written_ranges,
+)
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+
+
+@dataclass(frozen=True, eq=False)
+class RevisionRange:
+    """One history's snapshots, oldest first, and the revisions that it has written.
+
+    The history also has the data of `source`, up to the revision `inherited`.
+    """
+
+    snapshots: tuple[Snapshot, ...]
+    written: WrittenRevisions
+    source: RevisionRange | None = None
+    inherited: int = 0
+
+    def __contains__(self, snapshot: Snapshot) -> bool:
+        return snapshot.summary.id in self._ids
+
+    def shared_with(self, snapshot: Snapshot) -> int | None:
+        """Return the last revision that this history has in common with the snapshot's, or None if they are the same."""
+        if snapshot in self or snapshot.summary.is_imported:
+            return None
+        if self.source is None:
+            return self.written.after
+        shared = self.source.shared_with(snapshot)
+        return self.inherited if shared is None else min(shared, self.inherited)
+
+    def excludes(self, snapshot: Snapshot, revision: int) -> bool:
+        """Return whether this history lacks the data that the snapshot's history had at `revision`."""
+        shared = self.shared_with(snapshot)
+        return shared is not None and revision > shared
+
+    def reuses(self, snapshot: Snapshot, revision: int) -> bool:
+        """Return whether this history lacks that data, and no revision bump keeps it from using the number again."""
+        return revision > self.written.after and self.excludes(snapshot, revision)
+
+    def supersedes(self, snapshot: Snapshot, revision: int, *, at: datetime) -> bool:
+        """Return whether this history had replaced that data by the time `at`."""
+        last = self.last_by(at)
+        return last is not None and snapshot.order < last.order and self.excludes(snapshot, revision)
+
+    def last_by(self, time: datetime) -> Snapshot | None:
+        return next((snapshot for snapshot in reversed(self.snapshots) if snapshot.taken_at <= time), None)
+
+    @cached_property
+    def _ids(self) -> frozenset[str]:
+        return frozenset(snapshot.summary.id for snapshot in self.snapshots)
+
+
+def revision_ranges(
+    tree: HistoryTree, snapshots: Sequence[Snapshot], *, logged: Mapping[str, int] = MappingProxyType({})
+) -> list[RevisionRange]:
+    """Return the range of each history that has any of the snapshots, in the order of their first snapshots.
+
+    `snapshots` are ordered oldest first. `logged` maps a snapshot's ID to the last revision of its change log.
+    """
+    written = dict(zip((snapshot.summary.id for snapshot in snapshots), written_ranges(snapshots), strict=True))
+    ranges: dict[HistoryBranch | None, RevisionRange] = {}
+    for branch, own in _group_by_history(tree, snapshots).items():
+        first = own[0]
+        source = ranges.get(branch.parent) if branch is not None else None
+        after = _last_revision_before(first, written[first.summary.id], source)
+        inherited = after
+        if branch is not None and branch.fork is not None:
+            shared = branch.fork.shared_revision or 0
+            after = inherited = max(after, shared)
+            if branch.lacks_data and source is not None and after >= source.written.up_to:
+                inherited = shared  # A revision bump hides which data was restored.
+            if (restored := _restored_by_recovery(branch, tree, snapshots)) is not None:
+                source = ranges.get(tree.branch_of.get(restored.summary.id))
+                inherited = revision_of(restored)
+        up_to = max(max(revision_of(snapshot), logged.get(snapshot.summary.id, 0)) for snapshot in own)
+        ranges[branch] = RevisionRange(tuple(own), WrittenRevisions(after, up_to), source, inherited)
+    return list(ranges.values())
+
+
+def _group_by_history(tree: HistoryTree, snapshots: Sequence[Snapshot]) -> dict[HistoryBranch | None, list[Snapshot]]:
+    """A snapshot that the tree omits as inconsistent goes with its predecessor. Imports belong to no history."""
+    groups: dict[HistoryBranch | None, list[Snapshot]] = {}
+    branch = next(filter(None, (tree.branch_of.get(snapshot.summary.id) for snapshot in snapshots)), None)
+    for snapshot in snapshots:
+        if not snapshot.summary.is_imported:
+            branch = tree.branch_of.get(snapshot.summary.id, branch)
+            groups.setdefault(branch, []).append(snapshot)
+    return groups
+
+
+def _last_revision_before(first: Snapshot, written: WrittenRevisions, source: RevisionRange | None) -> int:
+    """Estimate the revision from which the history of `first` started."""
+    earlier = [snapshot for snapshot in source.snapshots if snapshot.order < first.order] if source is not None else []
+    ancestry = first.summary.ancestry
+    has_moved = (
+        ancestry is not None
+        and ancestry.fork is not None
+        and ancestry.fork.cause is ForkCause.CLONE
+        and ancestry.relation is not Relation.FORKS
+    )
+    if has_moved and earlier and share_raft_log(earlier[-1], first):
+        return revision_of(earlier[-1])
+    return restored_revision(written, map(revision_of, earlier))
+
+
+def _restored_by_recovery(branch: HistoryBranch, tree: HistoryTree, snapshots: Sequence[Snapshot]) -> Snapshot | None:
+    restored_ids = {entry.snapshot_id for entry in tree.recoveries if branch.fork and entry.id == branch.fork.recovery}
+    return next((snapshot for snapshot in snapshots if snapshot.summary.id in restored_ids), None)
