@@ -13,6 +13,7 @@ import pytest
 from builders.workloads import DELETING, SYSTEM_NAMESPACES, claim, entry, key_of, make, node, volume
 from etcd_dr.domain.operator.recovery_requests import plan_fields
 from etcd_dr.domain.recovery.execution.journal import parse_plan_file
+from etcd_dr.domain.recovery.planning import workload_plan
 from etcd_dr.domain.recovery.steps import PlaceData
 from etcd_dr.errors import NodeError
 from etcd_dr.workflows.recovery.steps import compare_workloads, workload_step
@@ -114,7 +115,7 @@ def test_exact_restore_changes_nothing_and_needs_consent_to_destroy_data(site):
     plan = site.save_plan("--exact")
     for refused in (site.restore("--exact", "--yes"), site.cli("recover", "run", "--plan", plan, "--yes")):
         assert refused.status != 0
-        assert "would delete pv/disk" in " ".join(refused.err.split())
+        assert "To keep pv/disk" in " ".join(refused.err.split())
     assert site.get(NEWER_NODE)
 
     assert site.restore("--exact", "--yes", "--ignore-check", "workloads.data").status == 0
@@ -186,12 +187,56 @@ def test_interrupted_edit_is_repeated_on_a_new_download(site, monkeypatch):
     assert len(report["workloads"]["edits"]) == 3
 
 
-def test_another_machine_gives_the_remaining_members_the_same_edits(fresh_cluster, tmp_path, monkeypatch):
-    site = ChangedCluster(fresh_cluster(size=3), tmp_path)
-    recipient = site.cli("config", "keygen", "--to", tmp_path / "key").out.strip()
-    site.document["encryption"] = {"recipients": [recipient], "identity_files": [str(tmp_path / "key")]}
+def encrypted_site(cluster, directory, **snapshot_settings):
+    site = ChangedCluster(cluster, directory)
+    recipient = site.cli("config", "keygen", "--to", directory / "key").out.strip()
+    site.document["encryption"] = {"recipients": [recipient], "identity_files": [str(directory / "key")]}
+    site.document["clusters"][0]["snapshot"] = snapshot_settings
     site.write()
-    site.live()
+    return site.live()
+
+
+@pytest.mark.parametrize("plaintext_names", [False, True])
+def test_store_has_the_names_of_objects_and_keys_only_on_request(fresh_cluster, tmp_path, plaintext_names):
+    """Security model: `plaintext_names` governs plans, journals and reports."""
+    site = encrypted_site(fresh_cluster(size=1), tmp_path, plaintext_names=plaintext_names)
+    site.put(make("Secret", "payroll-token"))
+    site.call("deleterange", claim())
+    with site.cluster.gateway() as gateway:
+        gateway.put_with_retries(b"/vault/tenant-a", b"value")
+    names = ("payroll-token", "shop", '"disk"', "pv/disk", "vault", "tenant-a")
+
+    result = site.restore("--yes", "-o", "json")
+
+    def visible(directory):
+        paths = (path for path in (tmp_path / directory).rglob("*") if path.suffix in (".json", ".md"))
+        text = "".join(path.read_text() for path in paths if "recoveries" in path.parts or directory == "state")
+        return [name for name in names if name in re.sub(r'"edits":"[^"]*"', "", text)]
+
+    assert result.status == 0, result.err
+    assert "payroll-token" in result.out
+    assert visible("state") == list(names)
+    assert visible("store") == (list(names) if plaintext_names else [])
+    assert site.cli("recover", "status").status == 0
+
+
+def test_recovery_without_names_in_the_store_is_resumed_on_two_machines(fresh_cluster, tmp_path, monkeypatch):
+    """The confirmed deletion of a volume needs no new consent, and the first machine accepts the other's entries."""
+    site = encrypted_site(fresh_cluster(size=1), tmp_path)
+    with monkeypatch.context() as patch:
+        patch.setattr(workload_step, "compare_workloads", fail)
+        patch.setattr(workload_plan, "_raise_if_any", lambda *_: None)  # as if confirmed in a terminal
+        assert "injected" in site.restore("--exact", "--yes").err
+
+    elsewhere = site.cli("recover", "resume", "--state-dir", tmp_path / "other", "--force-unlock", "-o", "json")
+    at_home = site.cli("recover", "resume", elsewhere.document["recovery_id"])
+
+    assert (elsewhere.status, at_home.status) == (0, 0), elsewhere.err + at_home.err
+    assert site.policy == "Delete"
+
+
+def test_another_machine_gives_the_remaining_members_the_same_edits(fresh_cluster, tmp_path, monkeypatch):
+    site = encrypted_site(fresh_cluster(size=3), tmp_path)
     install = step_handlers("local")[PlaceData]
     failing = replace(install, execute=lambda step, run: (fail if step.node == "m3" else install.execute)(step, run))
     with monkeypatch.context() as patch:

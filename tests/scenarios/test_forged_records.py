@@ -1,4 +1,4 @@
-"""Forged and deleted records in a store whose readers trust only its owner (see docs/security.md)."""
+"""Forged and deleted records in a store whose readers trust only its owner (see docs/concepts/security-model.md)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.signatures import SIGNATURE_NOT_CHECKED, SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Attestation, NewestSnapshots
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, EarlierSnapshot
-from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin
+from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin, UntrustedPin
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationName, VerificationResult
 from etcd_dr.ports.object_store import ObjectStore, StoreEntry
 from etcd_dr.ports.signatures import NoSignatures
@@ -424,7 +424,7 @@ def test_unsigned_pin_keeps_the_snapshot_but_reports_no_mass_deletion(store: Sig
 
     [oldest, *_] = store.catalog().snapshots
 
-    assert oldest.pin == pin.replace(fall=None, accepts_history=False)
+    assert oldest.pin == UntrustedPin(at=NOON, by="tripwire")
 
 
 PAGE = Path(__file__).parents[2] / "docs/how-to/restore-without-etcd-dr.md"
@@ -479,7 +479,7 @@ def test_two_threads_can_check_the_same_signature_concurrently() -> None:
     archive = Archive(objects, ClusterLayout("", "prod"), fake_context())
     archive.write("pin.json", Pin(at=utc_time("2026-08-20 03:00"), by="me"))
     loaded = archive.read(Pin, "pin.json")
-    assert loaded.record.by == "me"
+    assert loaded.unverified.by == "me"
     objects.signatures = signatures
     signatures.pending_record = loaded
 

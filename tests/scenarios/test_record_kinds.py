@@ -181,7 +181,11 @@ def test_every_record_model_has_a_rule() -> None:
     classes = set(RECORDS.values())
     for module in pkgutil.walk_packages(domain.__path__, f"{domain.__name__}."):
         classes.update(value for _, value in inspect.getmembers(importlib.import_module(module.name), inspect.isclass))
-    versions = {cls.__name__: cls.model_fields.get("version") for cls in classes if issubclass(cls, BaseModel)}
+    versions = {
+        cls.__name__: cls.model_fields.get("version")
+        for cls in classes
+        if issubclass(cls, BaseModel) and getattr(cls, "is_trusted", True)
+    }
 
     assert {name for name, field in versions.items() if field and isinstance(field.default, int)} == set(MODELS)
     assert set(MODELS.values()) <= {kind.name for kind in KINDS}

@@ -95,7 +95,7 @@ class DirectoryJournal:
             names = [path.name for path in self._root.iterdir()] if self._root.is_dir() else []
         return sorted(name for name in names if is_recovery_id(name) and (self._root / name / "plan.json").is_file())
 
-    def put_report(self, recovery_id: str, name: str, body: bytes) -> None:
+    def put_report(self, recovery_id: str, name: str, body: bytes, *, without_names: bytes = b"") -> None:
         if not is_report_name(name):
             raise UsageError("invalid report name", subject=name[:80])
         folder = _recovery_directory(self._root, recovery_id)

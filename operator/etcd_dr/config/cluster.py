@@ -328,8 +328,8 @@ class SnapshotSection(Section):
     """Database size above which HashKV is queried on only one follower and never on the leader. Above this size,
     snapshots of a single-member cluster do not reach `consistent`."""
     plaintext_names: bool = False
-    """Also list the largest namespaces and key prefixes in the manifests of encrypted snapshots and external backups.
-    Manifests are never encrypted."""
+    """Also list the largest namespaces and key prefixes in the manifests of encrypted snapshots and external backups,
+    and the affected objects and keys in the stored records of a restore. These records are never encrypted."""
 
 
 class RetentionSection(Section):

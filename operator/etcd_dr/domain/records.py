@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Hashable
 from functools import lru_cache
-from typing import Any, Self, TypeVar
+from typing import Any, ClassVar, Self, TypeVar
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
@@ -31,10 +31,21 @@ class StoredRecord(BaseModel):
         frozen=True, extra="ignore", defer_build=True, validate_by_name=True, serialize_by_alias=True
     )
 
+    is_trusted: ClassVar[bool] = True
+    """False for the types that `if_untrusted` returns. Such a record is never signed."""
+
     def replace(self, **changes: Any) -> Self:
         if unknown := changes.keys() - type(self).model_fields.keys():
             raise TypeError(f"{type(self).__name__} has no field {min(unknown)}")
         return self.model_copy(update=changes)
+
+    def if_untrusted(self) -> Self | None:
+        """Return the part of the record that counts even without a required signature. By default, nothing does.
+
+        Anyone with write access to the store can forge that part, so it may only keep a backup, raise an alarm or refuse a
+        write.
+        """
+        return None
 
 
 Record = TypeVar("Record", bound=StoredRecord)

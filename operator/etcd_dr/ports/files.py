@@ -185,8 +185,11 @@ class JournalStore(Protocol):
     def recovery_ids(self) -> Sequence[str]:
         """Return the sorted recovery IDs. They start with a timestamp, so the order is chronological."""
 
-    def put_report(self, recovery_id: str, name: str, body: bytes) -> None:
-        """Store or replace a report, such as `report.md` or `report.json`, next to the journal."""
+    def put_report(self, recovery_id: str, name: str, body: bytes, *, without_names: bytes = b"") -> None:
+        """Store or replace a report, such as `report.md` or `report.json`, next to the journal.
+
+        A journal that withholds the names of objects and keys stores `without_names` instead of `body`.
+        """
 
 
 class Workspace(Protocol):

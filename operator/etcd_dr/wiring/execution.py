@@ -95,7 +95,12 @@ def recovery_ports(
         etcd=etcd,
         pause=CancellablePause(context.cancellation),
         journal=recovery_journal(
-            journal_store, cluster, state_dir=state_dir, read_only=False, trust_unsigned=trust_unsigned
+            journal_store,
+            cluster,
+            state_dir=state_dir,
+            read_only=False,
+            trust_unsigned=trust_unsigned,
+            withholds_names=target.encryption.enabled and not target.snapshot.plaintext_names,
         ),
         workspaces=LocalWorkDirectories(recoveries_dir(state_dir, cluster)),
         control_plane=control_plane,

@@ -29,7 +29,7 @@ from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 if TYPE_CHECKING:
     from etcd_dr.workflows.journal.replicated import ReplicatedJournal
-    from etcd_dr.workflows.journal.store import StoreJournal
+    from etcd_dr.workflows.journal.store import UnverifiedJournal
     from etcd_dr.workflows.nodes.compare import RestoreEnvironment
     from etcd_dr.workflows.readiness.kit import KitPorts
     from etcd_dr.workflows.recovery.inspection.past_recoveries import JournalSource
@@ -107,6 +107,7 @@ def recovery_journal(
     state_dir: Path,
     read_only: bool = True,
     trust_unsigned: Collection[str] = (),
+    withholds_names: bool = True,
 ) -> JournalStore:
     """Return the cluster's recovery journal, which is stored locally and mirrored to `archive` if there is one.
 
@@ -119,11 +120,13 @@ def recovery_journal(
     local = DirectoryJournal(recoveries_dir(state_dir, cluster))
     if archive is None:
         return local
-    remote = _stored_journal(archive, local, trust_unsigned=trust_unsigned)
+    remote = _stored_journal(archive, local, trust_unsigned=trust_unsigned, withholds_names=withholds_names)
     return MirroredJournal(local, remote, archive.context, read_only=read_only, require_trusted=remote.require_trusted)
 
 
-def journal_sources(archive: Archive | None, cluster: str, *, state_dir: Path) -> list[JournalSource]:
+def journal_sources(
+    archive: Archive | None, cluster: str, *, state_dir: Path, trust_unsigned: Collection[str] = ()
+) -> list[JournalSource]:
     """Return the local journal and the journal in the store, for reading earlier recoveries."""
     from etcd_dr.adapters.journal import DirectoryJournal
     from etcd_dr.workflows.recovery.inspection.past_recoveries import JournalSource
@@ -131,19 +134,19 @@ def journal_sources(archive: Archive | None, cluster: str, *, state_dir: Path) -
     local = DirectoryJournal(recoveries_dir(state_dir, cluster))
     if archive is None:
         return [JournalSource(local)]
-    remote = _stored_journal(archive, local)
+    remote = _stored_journal(archive, local, trust_unsigned=trust_unsigned)
     return [JournalSource(local), JournalSource(remote, remote.require_trusted)]
 
 
 def _stored_journal(
-    archive: Archive, local: JournalStore, *, trust_unsigned: Collection[str] = ()
-) -> ReplicatedJournal | StoreJournal:
+    archive: Archive, local: JournalStore, *, trust_unsigned: Collection[str], withholds_names: bool = True
+) -> ReplicatedJournal | UnverifiedJournal:
     from etcd_dr.workflows.journal.replicated import ReplicatedJournal
-    from etcd_dr.workflows.journal.store import StoreJournal
+    from etcd_dr.workflows.journal.store import UnverifiedJournal
 
     if archive.copies:
-        return ReplicatedJournal(archive, local, trust_unsigned=trust_unsigned)
-    return StoreJournal(archive, trust_unsigned=trust_unsigned)
+        return ReplicatedJournal(archive, local, trust_unsigned=trust_unsigned, withholds_names=withholds_names)
+    return UnverifiedJournal(archive, trust_unsigned=trust_unsigned, withholds_names=withholds_names)
 
 
 def recoveries_dir(state_dir: Path, cluster: str) -> Path:

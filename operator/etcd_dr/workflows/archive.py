@@ -5,7 +5,8 @@ includes manifests, verification results, pins, the cluster marker, slot decisio
 Locks and slot claims are not signed, because forging them can only delay work, which an attacker could also do by
 deleting objects.
 
-A record is trusted in any of these cases:
+`LoadedRecord` is the only way to read such a record. If trusted signers are configured, a record is trusted in any of
+these cases:
 
 1. The record has a trusted signature.
 2. A signed manifest references the record's digest. This avoids most signature checks in a large catalog.
@@ -34,13 +35,11 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Generic, TypeVar
 
-from pydantic import BaseModel
-
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.records import Record, StoredRecord, canonical_json, parse_record
-from etcd_dr.domain.signatures import SIGNATURE_NOT_CHECKED, SignatureCheck, SignatureStatus, SignedRecord
+from etcd_dr.domain.signatures import SIGNATURE_NOT_CHECKED, SignatureCheck, SignedRecord
 from etcd_dr.domain.snapshots.catalog import Attestation, NewestSnapshots
 from etcd_dr.domain.snapshots.index import CatalogIndex, IndexHead
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, EarlierSnapshot, Manifest
@@ -183,16 +182,16 @@ class Archive:
     def read(self, kind: type[Record], key: str, *, limit_bytes: int = MAX_MANIFEST_BYTES) -> LoadedRecord[Record]:
         return LoadedRecord(self, kind, key, self.store.get(key, limit_bytes=limit_bytes))
 
-    def write(self, key: str, record: StoredRecord | BaseModel, *, if_absent: bool = False) -> SignedRecord:
+    def write(self, key: str, record: StoredRecord, *, if_absent: bool = False) -> SignedRecord:
         """Write a record, signed if a signing key is configured, and return its stored form."""
-        signed = self.store.signatures.sign(canonical_json(record), record_path=self.layout.signing_path(key))
+        signed = canonical_json(record)
+        if record.is_trusted:
+            signed = self.store.signatures.sign(signed, record_path=self.layout.signing_path(key))
         self.store.put(key, signed, if_absent=if_absent)
         self.cache.has_changed_snapshots |= key.startswith((self.layout.snapshots, self.layout.removed))
         return SignedRecord.of(signed)
 
-    def write_once(
-        self, key: str, record: StoredRecord | BaseModel, *, limit_bytes: int = MAX_MANIFEST_BYTES
-    ) -> SignedRecord:
+    def write_once(self, key: str, record: StoredRecord, *, limit_bytes: int = MAX_MANIFEST_BYTES) -> SignedRecord:
         """Write an immutable record, and treat an identical existing record as success.
 
         The record may already exist because the response to an earlier write was lost, or because another process wrote
@@ -217,27 +216,62 @@ class Archive:
 
 
 class LoadedRecord(Generic[Record]):
-    """A stored record that is parsed and authenticated on demand.
+    """A stored record that is parsed and authenticated on demand. Base decisions on `record`.
 
     The raw bytes are freed when a parsed record's signature is checked. Later manifests reference the record by
     `digest`, which covers the signed body. Attestations reference it by `object_digest`, which covers the entire stored
     object.
     """
 
-    __slots__ = ("_archive", "_kind", "_raw", "_record", "_signature", "digest", "key", "object_digest")
+    __slots__ = (
+        "_archive",
+        "_kind",
+        "_raw",
+        "_record",
+        "_signature",
+        "digest",
+        "has_signature",
+        "key",
+        "object_digest",
+    )
 
     def __init__(self, archive: Archive, kind: type[Record], key: str, stored: bytes) -> None:
+        signed = SignedRecord.of(stored)
         self.key = key
         self.digest = self.object_digest = ""
+        self.has_signature = bool(signed.signature)
         self._archive = archive
         self._kind = kind
         self._record: Record | None = None
-        self._raw: tuple[SignedRecord, bytes] | None = (SignedRecord.of(stored), stored)
+        self._raw: tuple[SignedRecord, bytes] | None = (signed, stored)
         self._signature = SIGNATURE_NOT_CHECKED
 
     @property
-    def record(self) -> Record:
-        """The parsed record. Raises ManifestInvalid, or ManifestVersionUnknown for a newer format."""
+    def record(self) -> Record | None:
+        """The record if it is trusted. Otherwise, only the part that its type allows, which is usually None.
+
+        Raises ManifestInvalid, or ManifestVersionUnknown for a newer format, unless the record is untrusted.
+        """
+        if not self._archive.store.signatures.are_required:
+            return self.unverified
+        try:
+            record = self.unverified
+        except ManifestInvalid:
+            if self.signature.is_acceptable:
+                raise
+            return None
+        return record if self.signature.is_acceptable else record.if_untrusted()
+
+    def validate(self) -> None:
+        """Raise ManifestInvalid or ManifestVersionUnknown if the record cannot be parsed, whoever has written it."""
+        _ = self.unverified
+
+    @property
+    def unverified(self) -> Record:
+        """The record as anyone with write access may have written it. Raises the same errors as `record`.
+
+        tests/scenarios/test_untrusted_records.py lists each module that may use this property, with its reason.
+        """
         if self._record is None:
             self._record = parse_record(self._kind, self.signed.body, subject=self._archive.store.url(self.key))
         return self._record
@@ -253,9 +287,11 @@ class LoadedRecord(Generic[Record]):
     def known_key(self) -> str:
         """The signer's public key, or an empty string if the key is neither local nor trusted.
 
-        Must be accessed before the signature is verified.
+        If no signers are configured, this must be accessed before `signature`.
         """
         archive = self._archive
+        if self._raw is None and self._signature is not SIGNATURE_NOT_CHECKED:
+            return self._signature.key if self._signature.is_acceptable else ""
         return archive.store.signatures.known_key(self.signed, record_path=archive.layout.signing_path(self.key))
 
     @property
@@ -361,10 +397,10 @@ class RecordReader(ParallelReader):
         """
         cache = self.archive.cache
         cached = cache.get(stored) if not can_change else None
-        if isinstance(cached, LoadedRecord) and isinstance(cached.record, kind):
+        if isinstance(cached, LoadedRecord) and isinstance(cached.unverified, kind):
             return cached
         loaded = self.read_uncached(kind, stored.key)
-        _ = loaded.record
+        loaded.validate()
         if not can_change:
             cache.put(stored, loaded)
         return loaded
@@ -387,10 +423,10 @@ class RecordReader(ParallelReader):
             raise
         except (StoreError, ManifestInvalid):
             return None
-        if loaded.signature.status is not SignatureStatus.SIGNED:
+        if (attestation := loaded.record) is None:
             return None
         return TrustedAttestation(
-            loaded.record, replace(loaded.signature, is_attested=True), stored.key.rpartition("/")[0] + "/"
+            attestation, replace(loaded.signature, is_attested=True), stored.key.rpartition("/")[0] + "/"
         )
 
 
@@ -412,8 +448,8 @@ def _read_newest(archive: Archive) -> NewestSnapshots:
     """
     try:
         loaded = archive.read(NewestSnapshots, archive.layout.newest)
-        if loaded.known_key:
-            return loaded.record
+        if loaded.known_key and (newest := loaded.record) is not None:
+            return newest
     except StoreUnreachable:
         raise
     except (StoreError, ManifestInvalid):  # Anyone with write access could have stored an invalid object.

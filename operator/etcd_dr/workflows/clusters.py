@@ -225,7 +225,7 @@ def with_marker_extensions(archive: Archive, marker: ClusterMarker | None) -> Cl
         listing = archive.store.list(f"{archive.layout.root}{MARKER_EXTENSION_PREFIX}")
         for stored in sorted(listing, key=lambda stored: stored.modified_at):
             with suppress(ManifestInvalid, ObjectMissing):
-                marker = merge_markers(marker, archive.read(ClusterMarker, stored.key).record)
+                marker = merge_markers(marker, archive.read(ClusterMarker, stored.key).record or marker)
     return marker
 
 
@@ -235,10 +235,13 @@ def merge_markers(marker: ClusterMarker, other: ClusterMarker) -> ClusterMarker:
     # The IDs are ordered oldest first, so the longer history determines the order.
     longer, shorter = sorted((marker.etcd_cluster_ids, other.etcd_cluster_ids), key=len, reverse=True)
     earlier = takewhile(lambda cluster_id: cluster_id not in longer, shorter)  # A new store lacks the first IDs.
-    return marker.replace(
+    merged = marker.replace(
         etcd_cluster_ids=tuple(dict.fromkeys((*earlier, *longer, *shorter))),
         created_at=min(marker.created_at, other.created_at),
     )
+    if marker.is_trusted and other.is_trusted:
+        return merged
+    return merged.if_untrusted().replace(signed_ids=tuple(dict.fromkeys((*marker.trusted_ids, *other.trusted_ids))))
 
 
 def load_marker_record(archive: Archive) -> LoadedRecord[ClusterMarker] | None:
@@ -262,7 +265,7 @@ def load_marker_record(archive: Archive) -> LoadedRecord[ClusterMarker] | None:
         ShellCommand(f"etcd-dr snapshot save --cluster {cluster}"),
     )
     try:
-        marker = loaded.record
+        marker = loaded.unverified
     except ManifestVersionUnknown:
         raise
     except ManifestInvalid as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from etcd_dr.domain.defragmentation import MaintenanceRecord
-from etcd_dr.domain.records import canonical_json, parse_record
+from etcd_dr.domain.records import canonical_json
 from etcd_dr.errors import ManifestInvalid, ManifestVersionUnknown, ObjectMissing, StoreError
 from etcd_dr.ports.context import Pause
 from etcd_dr.workflows.archive import Archive
@@ -19,10 +19,8 @@ def read_maintenance_record(archive: Archive) -> MaintenanceRecord:
 
     Raises StoreError or ManifestVersionUnknown.
     """
-    store = archive.store
-    key = archive.layout.maintenance
     try:
-        return parse_record(MaintenanceRecord, store.get(key, limit_bytes=_MAX_BYTES), subject=store.url(key))
+        return archive.read(MaintenanceRecord, archive.layout.maintenance, limit_bytes=_MAX_BYTES).unverified
     except ManifestVersionUnknown:
         raise
     except (ObjectMissing, ManifestInvalid):

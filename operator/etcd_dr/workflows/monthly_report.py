@@ -224,11 +224,11 @@ def _read_drill(archive: Archive, stored: StoreEntry, snapshot: Snapshot) -> lis
     The list is empty if the result is missing or invalid, or if it reports success but cannot be trusted.
     """
     with suppress(ObjectMissing, ManifestInvalid):
-        loaded = archive.read(Verification, stored.key)
-        drill = loaded.record
-        is_trusted = loaded.signature.is_acceptable
-        if drill.level is VerificationLevel.RESTORABLE and (
-            not drill.passed or (is_trusted and drill.matches(snapshot.manifest))
+        drill = archive.read(Verification, stored.key).record
+        if (
+            drill
+            and drill.level is VerificationLevel.RESTORABLE
+            and (not drill.passed or drill.matches(snapshot.manifest))
         ):
             return [drill]
     return []

@@ -29,6 +29,7 @@ from etcd_dr.cli.recovery.pages import (
     complete_hints,
     plan_page,
     plan_summary_lines,
+    restored_files_list,
 )
 from etcd_dr.cli.recovery.parameters import (
     intact_option,
@@ -344,7 +345,7 @@ def _open_unfinished(
         changes_cluster=True,
         nodes=NodeSearch.OPTIONAL,
         resume_flags=_resume_flags(options.force_unlock, options.trust_unsigned),
-        find_plan=partial(find_unfinished_plan, invocation, options.recovery_id),
+        find_plan=partial(find_unfinished_plan, invocation, options.recovery_id, trust_unsigned=options.trust_unsigned),
         verbose=options.verbose,
     )
 
@@ -435,7 +436,8 @@ def resume(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
 
 def _confirm_resume(invocation: Invocation, position: RecoveryPosition) -> None:
     plan = position.plan
-    if position.progress.state not in (RecoveryState.NEW, RecoveryState.IN_PROGRESS) or not position.disruptive_steps:
+    has_changes = position.disruptive_steps or restored_files_list(position.pending)
+    if position.progress.state not in (RecoveryState.NEW, RecoveryState.IN_PROGRESS) or not has_changes:
         return
     draw(Screen(invocation.stderr), remaining_changes_page(position), "")
     abort_hint = hint("To cancel the recovery instead, run:", ShellCommand(f"etcd-dr recover abort {plan.recovery_id}"))

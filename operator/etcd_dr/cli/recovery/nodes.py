@@ -145,9 +145,10 @@ def _with_stored_platform(target: Target, nodes: Sequence[DiscoveredNode], archi
     if archive is None or any(node.setup is not None and not node.setup.is_planned for node in nodes):
         return target
     try:
-        snapshots = read_catalog(archive).all_snapshots
+        catalog = read_catalog(archive)
     except StoreError:
         return target
+    snapshots = catalog.trusted or catalog.unsigned  # If none is trusted, the user must trust one explicitly.
     with_keys = [snapshot for snapshot in snapshots if snapshot.summary.file_coverage >= FileCoverage.SOME_KEYS]
     if not with_keys or not has_etcd_service(max(with_keys, key=lambda snapshot: str(snapshot.id)).manifest):
         return target

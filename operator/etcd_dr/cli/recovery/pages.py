@@ -47,8 +47,9 @@ from etcd_dr.domain.recovery.execution.journal import RecoveryLock
 from etcd_dr.domain.recovery.inspection.platform import AssessmentRules
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.platform import PlanningRules
-from etcd_dr.domain.recovery.steps import ManualStep, NodeFix, PlanStep
+from etcd_dr.domain.recovery.steps import ManualStep, NodeFix, PlanStep, ReplaceFiles, RestoreControlPlaneFiles
 from etcd_dr.domain.text import (
+    escape_unprintable,
     format_count,
     format_duration,
     format_size,
@@ -462,10 +463,21 @@ def plan_page(
     yield consequences_page(plan, verbose=verbose)
     hints = [_difference_hint(d, plan, is_preview=is_preview) for d in differences if not _is_note(d)]
     yield bullet_list("Environment differences since the snapshot:", hints)
+    yield restored_files_list(plan.steps)
     if verbose:
         yield ["", _step_rows(plan.steps)]
     if is_preview:
         yield bullet_list("Manual steps after the recovery:", plan.afterwards)
+
+
+def restored_files_list(steps: Iterable[PlanStep]) -> list[PageElement]:
+    """List every path that the steps take from the store, because they write those files as root."""
+    lines = []
+    for step in steps:
+        if isinstance(step, RestoreControlPlaneFiles | ReplaceFiles):
+            paths = step.paths if isinstance(step, RestoreControlPlaneFiles) else step.files
+            lines.append(escape_unprintable(f"{step.node}: {', '.join(paths)}"))
+    return bullet_list("Files that are written to the nodes from the backup:", lines)
 
 
 def consequences_page(plan: Plan, *, verbose: bool) -> list[PageElement]:

@@ -6,7 +6,7 @@ Until such a recovery has finished, neither the configuration nor the newest sna
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 
@@ -17,7 +17,7 @@ from etcd_dr.cli.recovery.platform import RecoveryCli
 from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import Cancelled, EtcdDrError
-from etcd_dr.wiring.recovery import recovery_journal
+from etcd_dr.wiring.recovery import journal_sources
 from etcd_dr.workflows.recovery.session import RecoverySession
 
 _DIAGNOSTIC_COMMANDS = ("doctor", "status", "status health")
@@ -55,11 +55,14 @@ def _remaining_nodes(invocation: Invocation, plan: Plan | None) -> dict[str, obj
     return RecoveryCli.for_platform(plan.platform).options_for_remaining_nodes(invocation, plan)
 
 
-def find_unfinished_plan(invocation: Invocation, id_prefix: str | None, session: RecoverySession) -> Plan | None:
+def find_unfinished_plan(
+    invocation: Invocation, id_prefix: str | None, session: RecoverySession, *, trust_unsigned: Collection[str] = ()
+) -> Plan | None:
     """Return the plan of the recovery to resume or abort, or None if there is none.
 
     The recovery sends the cluster's keys to any new machines. If the plan comes from the store, the user must therefore
-    confirm their addresses, and those of any separate API servers.
+    confirm their addresses, those of any separate API servers, and any address that has a user name. Raises
+    RecoveryNotVouched before any address of an untrusted plan is contacted.
     """
     try:
         recovery_id = session.resolve_recovery_id(id_prefix)
@@ -71,11 +74,21 @@ def find_unfinished_plan(invocation: Invocation, id_prefix: str | None, session:
     if plan is None or not (plan.new_machines or plan.api_servers):
         return plan
 
-    local_plan = recovery_journal(None, session.cluster, state_dir=session.state_dir).plan(plan.recovery_id)
+    local, *stored = journal_sources(
+        session.shared_archive, session.cluster, state_dir=session.state_dir, trust_unsigned=trust_unsigned
+    )
+    if local.journal.plan(plan.recovery_id) == plan:
+        return plan
+    for source in stored:
+        if source.journal.plan(plan.recovery_id) is not None:
+            source.require_trusted(plan.recovery_id, [0])
     specified = RecoveryCli.for_platform(session.target.access_platform).specified_addresses(session.target)
-    if local_plan != plan and not {plan.addresses.get(name) for name in plan.new_machines} <= specified:
-        _confirm_addresses(invocation, session, plan)
-    if local_plan != plan and not set(plan.api_servers.values()) <= specified:
+    addresses = [plan.addresses.get(name, name) for name in plan.new_machines]
+    if not session.target.has_node_access:  # The plan then also provides the addresses of the old machines.
+        addresses += [address for address in plan.addresses.values() if "@" in address and address not in addresses]
+    if not specified.issuperset(addresses):
+        _confirm_addresses(invocation, session, plan, addresses)
+    if not set(plan.api_servers.values()) <= specified:
         _confirm_api_servers(invocation, session, plan)
     return plan
 
@@ -96,7 +109,7 @@ def _confirm_api_servers(invocation: Invocation, session: RecoverySession, plan:
     )
 
 
-def _confirm_addresses(invocation: Invocation, session: RecoverySession, plan: Plan) -> None:
+def _confirm_addresses(invocation: Invocation, session: RecoverySession, plan: Plan, addresses: Sequence[str]) -> None:
     rows = [(name, address, "new" if name in plan.new_machines else "old") for name, address in plan.addresses.items()]
 
     def show(screen: Screen) -> None:
@@ -106,7 +119,6 @@ def _confirm_addresses(invocation: Invocation, session: RecoverySession, plan: P
             "the cluster's private keys."
         )
 
-    addresses = [plan.addresses.get(name, name) for name in plan.new_machines]
     flags = RecoveryCli.for_platform(plan.platform).format_node_flags(addresses)
     confirm_stored_addresses(
         invocation,

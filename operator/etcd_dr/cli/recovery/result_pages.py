@@ -25,6 +25,7 @@ from etcd_dr.cli.recovery.pages import (
     QUORUM_LABELS,
     as_sentence,
     bullet_list,
+    restored_files_list,
     step_label,
     warning_blocks,
 )
@@ -91,7 +92,11 @@ def remaining_changes_page(position: RecoveryPosition) -> list[PageElement]:
     summary = [("recovery", plan.recovery_id), ("plan", plan.chosen.summary), ("data loss", loss)]
     steps = [step for step in plan.steps if step in (*position.stops_to_repeat, *position.disruptive_steps)]
     changes = bullet_list("Resuming runs these steps:", [step_label(step) for step in steps])
-    return [key_value_table([(label, hint_cell(text)) for label, text in summary]), *changes]
+    return [
+        key_value_table([(label, hint_cell(text)) for label, text in summary]),
+        *changes,
+        *restored_files_list(position.pending),
+    ]
 
 
 def _outcome_headline(outcome: RecoveryOutcome) -> tuple[str, str]:

@@ -64,6 +64,14 @@ class ClientImpact(_ClientRecord):
         safe_states = (LeaseState.ACQUIRED, LeaseState.HELD) if self.is_final else (LeaseState.ACQUIRED,)
         return [g for g in self.leased if g.state not in safe_states and not g.follows_newer_state and not g.is_data]
 
+    def without_names(self) -> ClientImpact:
+        """Return a copy with only the number of keys in each group."""
+
+        def counts(groups: Iterable[KeyGroup]) -> tuple[KeyGroup, ...]:
+            return tuple(group.model_copy(update={"prefix": "", "names": ()}) for group in groups)
+
+        return self.model_copy(update={"leased": counts(self.leased), "changed": counts(self.changed)})
+
 
 def group_leased_keys(decisions: Iterable[LeaseDecision]) -> tuple[KeyGroup, ...]:
     keys: dict[tuple[bool, LeaseState, bool], list[bytes]] = defaultdict(list)

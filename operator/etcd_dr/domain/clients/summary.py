@@ -84,6 +84,8 @@ def format_groups(groups: Sequence[KeyGroup], *, limit: int | None = _MAX_PREFIX
 
 
 def _format_group(group: KeyGroup) -> str:
+    if not group.names:  # The record is from a store that withholds them.
+        return format_count(group.count, "key")
     if group.count == 1:
         return f"{group.prefix}{group.names[0]}"
     location = f" under {group.prefix}" if group.prefix else ""
@@ -91,6 +93,8 @@ def _format_group(group: KeyGroup) -> str:
 
 
 def _format_names(group: KeyGroup) -> str:
+    if not group.names:
+        return "names not stored"
     return ", ".join(group.names) + ", ..." * (group.count > len(group.names))
 
 
@@ -106,7 +110,8 @@ def _changed_lines(groups: Iterable[KeyGroup], *, limit: int | None) -> Iterator
             f"{group.count} will be {_EFFECTS.get(group.state, group.state)} ({_format_names(group)})"
             for group in groups_by_prefix[prefix]
         )
-        yield f"{prefix or 'Without a prefix'}: {', '.join(effects)}"
+        unnamed = "Without a prefix" if groups_by_prefix[prefix][0].names else "Changed keys"
+        yield f"{prefix or unnamed}: {', '.join(effects)}"
     if omitted := sum(counts[prefix] for prefix in prefixes[len(shown) :]):
         yield f"{format_count(omitted, 'key')} under other prefixes"
 

@@ -111,7 +111,8 @@ def _combine_instances(by_store: Mapping[str, Snapshot | UnreadableEntry]) -> Sn
             damage = _describe_mismatch(instance, reference) or _storage_damage(instance) or best.damage
             locations.append(SnapshotLocation(store, damage, instance.read_failure))
     pins = [instance.pin for instance in (*matching, *instances) if instance.pin is not None]
-    pin = max(pins, key=lambda pin: pin.fall is not None, default=None)  # Keep the evidence of a mass deletion.
+    # Keep the evidence of a mass deletion.
+    pin = max(pins, key=lambda pin: (pin.is_trusted, pin.fall is not None), default=None)
     return replace(best, pin=pin, locations=tuple(locations))
 
 

@@ -10,6 +10,7 @@
 from __future__ import annotations
 
 import hashlib
+import shlex
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime
@@ -39,6 +40,7 @@ from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
 from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
 from etcd_dr.domain.workloads.impact import WorkloadImpact
+from etcd_dr.hints import ShellCommand, hint_commands
 
 SHORT_DIGEST_LENGTH = 8
 API_SERVER = "kube-apiserver"
@@ -275,11 +277,29 @@ class Plan(RecoveryRecord):
         """The node of each machine whose address the plan changes, by its previous address."""
         return {address: node for step in self.steps for address, node in step.moves.items()}
 
+    def without_names(self) -> Plan:
+        """Return the plan without the names of Kubernetes objects and other clients' keys. It has another digest."""
+        chosen = self.chosen
+        if chosen.given_up is not None:
+            namespaces = {row.namespace for row in chosen.given_up.kinds if row.namespace}
+            commands = {restore_namespace_command(namespace).text for namespace in namespaces}
+            reasons = tuple(reason for reason in chosen.reasons if commands.isdisjoint(hint_commands(reason)))
+            chosen = chosen.model_copy(update={"given_up": None, "reasons": reasons})
+        return self.replace(
+            chosen=chosen,
+            workloads=self.workloads.without_names() if self.workloads is not None else None,
+            clients=self.clients.without_names() if self.clients is not None else None,
+        )
+
     def step(self, step_id: str) -> Step:
         for step in self.steps:
             if step.id == step_id:
                 return step
         raise KeyError(step_id)
+
+
+def restore_namespace_command(namespace: str) -> ShellCommand:
+    return ShellCommand(f"etcd-dr objects restore -n {shlex.quote(namespace)} --before-deletion")
 
 
 def aside_suffix(recovery_id: str) -> str:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from typing import Annotated, Any, Literal
+from datetime import datetime
+from typing import Annotated, Any, ClassVar, Literal
 
 from pydantic import AwareDatetime, BeforeValidator, Field, ValidationError
 
@@ -77,6 +78,22 @@ class Pin(StoredRecord):
     def history_id(self) -> str | None:
         """The ID of a later snapshot that this pin also protects."""
         return self.fall.key_loss.history_id if self.fall is not None and self.fall.key_loss is not None else None
+
+    def if_untrusted(self) -> UntrustedPin:
+        return UntrustedPin(at=self.at, by=self.by, reason=self.reason)
+
+    @property
+    def precedence(self) -> tuple[bool, datetime]:
+        """The sort key that decides which of a snapshot's pins in different stores applies."""
+        return self.is_trusted, self.at
+
+
+class UntrustedPin(Pin):
+    """A pin that is unreadable or lacks a required signature. It only keeps its snapshot."""
+
+    is_trusted: ClassVar[bool] = False
+    fall: None = None
+    accepts_history: Literal[False] = False
 
 
 class PinRelease(StoredRecord):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.ancestry import Ancestry, ForkCause
 from etcd_dr.domain.snapshots.history_tree import HistoryBranch, HistoryTree
 from etcd_dr.domain.snapshots.inference import infer_ancestry
@@ -37,7 +38,13 @@ def read_tree(snapshots: Iterable[Snapshot], recoveries: Iterable[RecordedRecove
 def _shows_history(snapshot: Snapshot) -> bool:
     """Return False for a snapshot that may not have this cluster's data. Damage in the store does not matter."""
     consistency = snapshot.newest_results.get(VerificationLevel.CONSISTENT)
-    return not (snapshot.summary.is_imported or (consistency and consistency.result is VerificationResult.FAILED))
+    if consistency is None or consistency.result is not VerificationResult.FAILED:
+        return not snapshot.summary.is_imported
+    if snapshot.signature.status is not SignatureStatus.SIGNED or snapshot.summary.is_imported:
+        return False
+    # A failure counts without a signature, so it must not hide a break unless the signed manifest has it too.
+    at_commit = snapshot.manifest.verifications_at_commit.values()
+    return all(result.get("result") != VerificationResult.FAILED for result in at_commit)
 
 
 def _needs_inference(ancestry: Ancestry, tree: HistoryTree) -> bool:

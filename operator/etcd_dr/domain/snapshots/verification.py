@@ -170,6 +170,10 @@ class Verification(StoredRecord):
     def passed(self) -> bool:
         return self.result is VerificationResult.PASSED
 
+    def if_untrusted(self) -> Verification | None:
+        """A failure counts, because a drill on a machine without the signing key can find real damage."""
+        return None if self.passed else self.replace(expects=None)
+
     @property
     def describes_one_store(self) -> bool:
         """Whether the result is about the bytes in one store, rather than about the snapshot's content."""

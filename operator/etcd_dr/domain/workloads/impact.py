@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from enum import StrEnum
 from typing import Self
 
@@ -55,6 +56,13 @@ class EffectGroup(_ImpactRecord):
     objects: tuple[AffectedObject, ...]
 
 
+class WithheldObjects(_ImpactRecord):
+    """What remains of the lists of objects in a record that must not name them."""
+
+    edits: int = Field(description="the number of changes to the restored data")
+    destroyed_digest: str = Field(description="a digest of the list of objects whose data outside etcd is deleted")
+
+
 class WorkloadImpact(_ImpactRecord):
     """The result of comparing a restore point with the newest readable state of the same cluster."""
 
@@ -66,6 +74,11 @@ class WorkloadImpact(_ImpactRecord):
         default_factory=dict, description="the number of other changed objects, by resource type"
     )
     notes: tuple[str, ...] = ()
+    withheld: WithheldObjects | None = Field(
+        default=None,
+        exclude_if=lambda value: value is None,
+        description="set if the record is from a store that must not have the names of the objects",
+    )
 
     def unprevented(self, *codes: EffectCode) -> list[AffectedObject]:
         groups = (group for group in self.effects if group.code in codes and not group.is_prevented)
@@ -75,6 +88,25 @@ class WorkloadImpact(_ImpactRecord):
     def destroyed(self) -> list[AffectedObject]:
         """The objects whose data outside etcd would be deleted."""
         return self.unprevented(EffectCode.VOLUME_DELETED, EffectCode.RESOURCE_DELETED)
+
+    @property
+    def destroyed_digest(self) -> str:
+        if self.withheld is not None:
+            return self.withheld.destroyed_digest
+        return hashlib.sha256("\n".join(sorted(obj.model_dump_json() for obj in self.destroyed)).encode()).hexdigest()
+
+    def without_names(self) -> Self:
+        """Return a copy with only the number of objects in each list."""
+        if not (self.effects or self.edits or self.other_changes) or self.withheld is not None:
+            return self
+        return self.model_copy(
+            update={
+                "effects": tuple(group.model_copy(update={"objects": ()}) for group in self.effects),
+                "edits": (),
+                "other_changes": {},
+                "withheld": WithheldObjects(edits=len(self.edits), destroyed_digest=self.destroyed_digest),
+            }
+        )
 
     def limited_to(self, max_bytes: int) -> Self:
         """Return a copy whose JSON fits into a stored record. The counts stay complete."""

@@ -87,6 +87,8 @@ def _describe_other_changes(impact: WorkloadImpact, *, limit: int | None) -> str
 def format_objects(objects: Sequence[AffectedObject], *, count: int = 0, limit: int = _MAX_NAMES) -> str:
     names = [*map(_format_object, objects[:limit])]
     omitted = (count or len(objects)) - len(names)
+    if not names:
+        return format_count(omitted, "object")
     return ", ".join(names) + (f" and {omitted} more" if omitted else "")
 
 
@@ -104,6 +106,10 @@ def markdown_section(impact: WorkloadImpact) -> str:
     lists = [(_title(group), group.objects) for group in impact.effects]
     lists += [("Changes that etcd-dr made to the restored data", impact.edits)] if impact.edits else []
     blocks = [f"Note: {note}" for note in impact.notes]
+    if impact.withheld is not None:
+        counts = [f"- {_title(group)}: {format_count(group.count, 'object')}" for group in impact.effects]
+        counts.append(f"- Changes that etcd-dr made to the restored data: {impact.withheld.edits}")
+        return "\n\n".join([f"## {heading(impact)}", *blocks, "\n".join(counts)])
     blocks += [_describe_other_changes(impact, limit=None)] if impact.other_changes else []
     for title, objects in lists:
         items = (_format_object(affected).replace("`", "'") for affected in objects)
@@ -113,6 +119,11 @@ def markdown_section(impact: WorkloadImpact) -> str:
 
 def follow_up_tasks(impact: WorkloadImpact, *, source_flags: str) -> Iterator[str]:
     """`source_flags` select the discarded data in `objects restore`. They are empty if it is not in the store."""
+    if impact.withheld is not None and (impact.effects or impact.withheld.edits):
+        yield (
+            "Check the affected workloads. The store does not have their names (see `snapshot.plaintext_names`), so "
+            "read the report in the state directory of the machine that compared them."
+        )
     if operators := impact.unprevented(EffectCode.OPERATOR_REVERTED):
         yield (
             f"Deploy your current etcd-dr settings again now, because the restore reverted {format_objects(operators)}. "

@@ -400,8 +400,8 @@ def _verify_header(archive: Archive, segment: Segment, head: bytes) -> SegmentRe
     url = archive.store.url(read.key)
     if not newline or len(line) >= MAX_HEADER_BYTES:
         raise _damaged_segment_error(url, "the segment has no valid header")
-    record = read.record
-    if not read.signature.is_acceptable:
+    read.validate()  # An invalid header is damage, regardless of its signature.
+    if (record := read.record) is None:
         raise SnapshotNotVouched(
             f"the segment has no trusted signature ({read.signature.summary}). Anyone with write access to the store "
             "could have forged it",

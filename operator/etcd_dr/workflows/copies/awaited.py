@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from etcd_dr.domain.layout import AWAITED_PREFIX, SnapshotId
 from etcd_dr.domain.snapshots.catalog import AwaitedSnapshot
-from etcd_dr.errors import ObjectExists, ObjectLocked, StoreDenied, StoreError, StoreUnreachable
+from etcd_dr.errors import ManifestInvalid, ObjectExists, ObjectLocked, StoreDenied, StoreError, StoreUnreachable
 from etcd_dr.workflows.copies.inventory import StoreInventory
 from etcd_dr.workflows.snapshots.index import can_write_trusted_records
 
@@ -53,10 +53,10 @@ class AwaitedSnapshots:
 
     def _is_trusted(self, key: str) -> bool:
         try:
-            return self._archive.read(AwaitedSnapshot, key).signature.is_acceptable
+            return self._archive.read(AwaitedSnapshot, key).record is not None
         except StoreUnreachable:
             raise
-        except StoreError:
+        except (StoreError, ManifestInvalid):
             return False
 
     def _write(self, referrer: SnapshotId, prefix: str, name: str) -> None:

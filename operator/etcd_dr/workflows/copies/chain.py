@@ -90,10 +90,12 @@ class ChainKeeper:
                 body, loaded = read_source_record(source.archive, NewestSnapshots, path)
             except SourceFailed:
                 continue
-            ids = {snapshot.id for snapshot in loaded.record.snapshots}
+            if (newest := loaded.record) is None:
+                continue
+            ids = {snapshot.id for snapshot in newest.snapshots}
             superseded = _predecessor_ids(source.snapshots[name].snapshot for name in ids & source.snapshots.keys())
             is_newer = _latest_time(ids) > _latest_time(self._newest_ids) or bool(superseded & self._newest_ids)
-            if is_newer and loaded.signature.is_acceptable and ids.issubset(held_ids):
+            if is_newer and ids.issubset(held_ids):
                 with suppress(ObjectLocked):  # A write-once store cannot update the record, and does not need it.
                     replace_verified(self._archive, path, body)
                 self._newest_ids = ids
@@ -149,7 +151,6 @@ def _latest_time(snapshot_ids: Iterable[str]) -> str:
 
 def _read_newest_ids(archive: Archive) -> set[str]:
     with suppress(ObjectMissing, ManifestInvalid):
-        loaded = archive.read(NewestSnapshots, archive.layout.newest)
-        if loaded.signature.is_acceptable:
-            return {snapshot.id for snapshot in loaded.record.snapshots}
+        if (newest := archive.read(NewestSnapshots, archive.layout.newest).record) is not None:
+            return {snapshot.id for snapshot in newest.snapshots}
     return set()

@@ -132,13 +132,13 @@ class FolderCopier:
             if name.startswith(VERIFICATIONS_FOLDER):
                 key = key_of(self._archive, self._folder + name)
                 with suppress(ManifestInvalid, ObjectMissing), explaining_denial():
-                    if self._archive.read(Verification, key).record.result is VerificationResult.FAILED:
+                    if self._archive.read(Verification, key).unverified.result is VerificationResult.FAILED:
                         self._archive.store.delete(key)
 
     def _read_manifest(self) -> bytes:
         def read(source: Archive) -> bytes:
             body, loaded = self._read_record(source, Manifest, MANIFEST_NAME)
-            if loaded.record != self._manifest:  # The catalog may have come from the index or the cache.
+            if loaded.unverified != self._manifest:  # The catalog may have come from the index or the cache.
                 raise SourceFailed(no_good_copy_error("the manifest has changed", subject=source.store.url(loaded.key)))
             return body
 
@@ -222,7 +222,7 @@ class FolderCopier:
         return None
 
     def _applies_to_destination(self, loaded: LoadedRecord[Verification]) -> bool:
-        result = loaded.record
+        result = loaded.unverified
         if result.result is not VerificationResult.FAILED:
             return True
         if result.describes_one_store:
@@ -231,7 +231,7 @@ class FolderCopier:
 
     def _is_valid_result(self, name: str) -> bool:
         try:
-            _ = self._archive.read(Verification, key_of(self._archive, self._folder + name)).record
+            self._archive.read(Verification, key_of(self._archive, self._folder + name)).validate()
         except ManifestVersionUnknown:
             return True
         except (ManifestInvalid, ObjectMissing):
@@ -249,13 +249,13 @@ class FolderCopier:
         pins = [(source.snapshot.pin, source.archive) for source in self._sources if source.snapshot.pin is not None]
         if not pins:
             return False
-        pin, source = max(pins, key=lambda pair: pair[0].at)
+        pin, source = max(pins, key=lambda pair: pair[0].precedence)
         snapshot_id = self._manifest.snapshot_id
         body = from_any_source([source], self._read_pin, self._outcome)
         if body is None:
             return False
         try:
-            _ = LoadedRecord(source, Pin, source.layout.pin(snapshot_id), body).record
+            LoadedRecord(source, Pin, source.layout.pin(snapshot_id), body).validate()
         except ManifestInvalid:
             if is_pinned(self._archive, snapshot_id):
                 return False
@@ -305,7 +305,7 @@ def read_source_record(source: Archive, kind: type[Record], path: str) -> tuple[
     with reading_source():
         body = source.store.get(key, limit_bytes=MAX_MANIFEST_BYTES)
         loaded = LoadedRecord(source, kind, key, body)
-        _ = loaded.record
+        loaded.validate()
     return body, loaded
 
 
@@ -318,7 +318,7 @@ def missing_results(present: HeldSnapshot, sources: Sequence[HeldSnapshot]) -> s
 def has_newer_pin(present: HeldSnapshot, sources: Sequence[HeldSnapshot]) -> bool:
     current = present.snapshot.pin
     pins = [source.snapshot.pin for source in sources if source.snapshot.pin is not None]
-    return any(current is None or pin.at > current.at for pin in pins)
+    return any(current is None or pin.precedence > current.precedence for pin in pins)
 
 
 def lacks_attestation(present: HeldSnapshot, sources: Sequence[HeldSnapshot]) -> bool:

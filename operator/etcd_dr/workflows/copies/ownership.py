@@ -17,7 +17,7 @@ from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES
 from etcd_dr.errors import ForeignCluster, ManifestInvalid, ManifestVersionUnknown, ObjectLocked, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.clusters import load_marker_record, read_extended_marker
+from etcd_dr.workflows.clusters import load_marker_record, read_extended_marker, read_marker
 from etcd_dr.workflows.copies.objects import name_of, path_of, put_verified, reading_source, replace_verified
 from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome
 from etcd_dr.workflows.markers import read_combined_marker, write_marker_extension
@@ -35,10 +35,8 @@ class _Ownership:
 
     @classmethod
     def read(cls, archive: Archive) -> _Ownership:
-        loaded = load_marker_record(archive)
-        if loaded is None:
-            return cls(archive)
-        return cls(archive, frozenset(loaded.record.etcd_cluster_ids), loaded.signature.is_acceptable)
+        marker = read_marker(archive)
+        return cls(archive) if marker is None else cls(archive, frozenset(marker.etcd_cluster_ids), marker.is_trusted)
 
     def is_foreign_to(self, owner: _Ownership) -> bool:
         """Compare the markers. Their extensions require a listing, so they are read only to confirm a mismatch."""

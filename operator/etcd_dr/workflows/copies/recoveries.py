@@ -32,7 +32,7 @@ from etcd_dr.workflows.copies.objects import (
 from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome
 from etcd_dr.workflows.copies.ownership import read_sources, usable_sources
 from etcd_dr.workflows.journal.lock import has_finished_journal, read_lock, release_lock
-from etcd_dr.workflows.journal.store import StoreJournal, read_remote_entries
+from etcd_dr.workflows.journal.store import UnverifiedJournal, read_remote_entries
 
 _PLAN_NAME = "plan.json"
 
@@ -89,7 +89,7 @@ def _records_to_copy(
 
     The plan comes last, so that a partially copied journal cannot be resumed as if the recovery were unfinished.
     """
-    journal = StoreJournal(source)
+    journal = UnverifiedJournal(source)
     with reading_source():
         entries = journal.entries(recovery_id)
         if not JournalProgress.of(entries).state.is_terminal or journal.plan(recovery_id) is None:
@@ -100,7 +100,7 @@ def _records_to_copy(
             except RecoveryNotVouched:
                 return []
 
-    existing = StoreJournal(destination.archive)
+    existing = UnverifiedJournal(destination.archive)
     existing_entries = read_remote_entries(existing, recovery_id, local=entries)
     if existing_entries != entries[: len(existing_entries)]:
         raise journal_damaged_error(

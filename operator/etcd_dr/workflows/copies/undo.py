@@ -192,9 +192,9 @@ def _read_record(folder: UndoFolder, kind: type[_Record], name: str) -> _ValidRe
     key = folder.key(name)
     body = archive.store.get(key, limit_bytes=MAX_OUTCOME_BYTES)
     loaded = LoadedRecord(archive, kind, key, body)
-    if loaded.record.id != folder.id:
+    if loaded.unverified.id != folder.id:
         raise ManifestInvalid("the record was copied from another location", subject=archive.store.url(key))
-    return _ValidRecord(folder, name, body, loaded.record, loaded.signature.is_acceptable)
+    return _ValidRecord(folder, name, body, loaded.unverified, loaded.signature.is_acceptable)
 
 
 def _explain_damage(error: EtcdDrError, path: str) -> None:

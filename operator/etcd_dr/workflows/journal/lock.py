@@ -37,6 +37,7 @@ from etcd_dr.errors import (
     ObjectLocked,
     ObjectMissing,
     RecoveryLocked,
+    RecoveryNotVouched,
     StoreDenied,
     StoreError,
     StoreUnreachable,
@@ -105,7 +106,7 @@ def has_finished_journal(recovery_id: str, store: Archive) -> bool:
     """Return whether one store's journal shows that the recovery finished or was aborted."""
     try:
         return JournalProgress.of(StoreJournal(store).entries(recovery_id)).state.is_terminal
-    except JournalDamaged:
+    except (JournalDamaged, RecoveryNotVouched):
         return False
 
 

@@ -29,7 +29,7 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.fallback import read_all_stores, report_skipped
-from etcd_dr.workflows.journal.store import StoreJournal, other_run_error, read_remote_entries, require_plan
+from etcd_dr.workflows.journal.store import UnverifiedJournal, other_run_error, read_remote_entries, require_plan
 from etcd_dr.workflows.store_writes import STORE_FAILURES, all_writes_failed_error, retry_store
 
 _RETRY_AFTER_SECONDS = 300.0
@@ -40,7 +40,7 @@ _ValueT = TypeVar("_ValueT")
 @dataclass(slots=True)
 class _JournalReplica:
     archive: Archive
-    journal: StoreJournal
+    journal: UnverifiedJournal
     lengths: dict[str, int] = field(default_factory=dict)
     """The number of entries that the store is known to have, by recovery ID."""
     failed_at: float | None = None
@@ -55,18 +55,27 @@ class _JournalReplica:
 class ReplicatedJournal:
     """A JournalStore that spans all stores of an archive. Entries must be appended to `local` first."""
 
-    def __init__(self, archive: Archive, local: JournalStore, *, trust_unsigned: Collection[str] = ()) -> None:
+    def __init__(
+        self,
+        archive: Archive,
+        local: JournalStore,
+        *,
+        trust_unsigned: Collection[str] = (),
+        withholds_names: bool = False,
+    ) -> None:
         self._archive = archive
         self._local = local
         self._mutex = threading.Lock()
         self._replicas = {
-            store.name: _JournalReplica(store, StoreJournal(store, trust_unsigned=trust_unsigned))
+            store.name: _JournalReplica(
+                store, UnverifiedJournal(store, trust_unsigned=trust_unsigned, withholds_names=withholds_names)
+            )
             for store in archive.per_store
         }
         self._usable: set[str] = set()
         """The stores that have been read, and whose marker does not identify another cluster."""
-        self._plan_sources: dict[str, StoreJournal] = {}
-        self._entry_sources: dict[str, StoreJournal] = {}
+        self._plan_sources: dict[str, UnverifiedJournal] = {}
+        self._entry_sources: dict[str, UnverifiedJournal] = {}
 
     @property
     def location(self) -> str:
@@ -82,10 +91,10 @@ class ReplicatedJournal:
     def append(self, entry: JournalEntry) -> None:
         self._write(entry.recovery_id, partial(self._append, entry))
 
-    def put_report(self, recovery_id: str, name: str, body: bytes) -> None:
+    def put_report(self, recovery_id: str, name: str, body: bytes, *, without_names: bytes = b"") -> None:
         def put(replica: _JournalReplica) -> None:
             self._catch_up(replica, recovery_id)
-            replica.journal.put_report(recovery_id, name, body)
+            replica.journal.put_report(recovery_id, name, body, without_names=without_names)
 
         self._write(recovery_id, put, is_last_attempt=True)
 
@@ -116,15 +125,15 @@ class ReplicatedJournal:
         return max(journals.values(), key=lambda entries: max(entry.number for entry in entries), default=())
 
     def recovery_ids(self) -> Sequence[str]:
-        return sorted(set[str]().union(*self._read(StoreJournal.recovery_ids).values()))
+        return sorted(set[str]().union(*self._read(UnverifiedJournal.recovery_ids).values()))
 
     def require_trusted(self, recovery_id: str, numbers: Sequence[int]) -> None:
-        """Check each record in the store that it was read from. See `StoreJournal.require_trusted`."""
+        """Check each record in the store that it was read from. See `UnverifiedJournal.require_trusted`."""
         for number in numbers:
             sources = self._entry_sources if number else self._plan_sources
             sources[recovery_id].require_trusted(recovery_id, [number])
 
-    def _read(self, read: Callable[[StoreJournal], _ValueT]) -> dict[StoreJournal, _ValueT]:
+    def _read(self, read: Callable[[UnverifiedJournal], _ValueT]) -> dict[UnverifiedJournal, _ValueT]:
         """Return the non-empty results. Raises JournalDamaged if the records exist only in a damaged form."""
 
         def read_store(store: Archive) -> _ValueT | JournalDamaged:

@@ -35,7 +35,7 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.journal.lock import lock_key, read_lock
-from etcd_dr.workflows.journal.store import StoreJournal, require_plan
+from etcd_dr.workflows.journal.store import StoreJournal, UnverifiedJournal, require_plan
 
 REPORTING_PERIOD = timedelta(days=1)
 _MAX_RECENT_RECOVERIES = 3
@@ -122,7 +122,6 @@ def last_restored_snapshot(journal: StoreJournal) -> RecoveredSnapshot | None:
             if progress.state is not RecoveryState.FINISHED or progress.finished_at is None:
                 continue
             source = require_plan(recovery_id, journal).source
-            journal.require_trusted(recovery_id, [0, *(entry.number for entry in entries)])
             if source is not None and source.kind == "snapshot":
                 return RecoveredSnapshot(source.name, progress.finished_at)
     return None
@@ -148,7 +147,7 @@ class RecoveryMonitor:
     def __init__(self, archive: Archive) -> None:
         self._archive = archive
         self._layout = archive.layout
-        self._journal = StoreJournal(archive, max_entries=_MAX_JOURNAL_ENTRIES)
+        self._journal = UnverifiedJournal(archive, max_entries=_MAX_JOURNAL_ENTRIES)
         self._completed: MonitoredRecovery | None = None
         self._searched_ids: Sequence[str] = ()
         self.recovered: RecoveredSnapshot | None = None
@@ -180,7 +179,7 @@ class RecoveryMonitor:
             if recovery is None:
                 continue
             if recovery_ids != self._searched_ids and _is_inactive(recovery):
-                self.recovered = last_restored_snapshot(self._journal)
+                self.recovered = last_restored_snapshot(StoreJournal(self._archive, max_entries=_MAX_JOURNAL_ENTRIES))
                 self._searched_ids = recovery_ids  # Set last, so that a failed search is retried.
             return recovery
         return None

@@ -15,6 +15,7 @@ The copy in the store allows any machine to resume a recovery.
 - Plans and entries in the store are signed, because they control actions on the nodes. Local records are always
   trusted. A record that exists only in the store needs a trusted signature, unless the user explicitly trusts the
   recovery ID.
+- The store is not encrypted. If the snapshots are, its records omit the names of Kubernetes objects and other keys.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from etcd_dr.concurrency import run_all
+from etcd_dr.domain.records import Record
 from etcd_dr.domain.recovery.execution.journal import (
     MAX_ENTRY_BYTES,
     MAX_PLAN_BYTES,
@@ -32,23 +34,23 @@ from etcd_dr.domain.recovery.execution.journal import (
     JournalEntry,
     JournalProgress,
     StepFacts,
-    _RecordT,
     common_prefix_length,
     entry_name,
     entry_number,
     is_recovery_id,
     is_report_name,
     journal_damaged_error,
-    parse_recovery_record,
     validate_entries,
 )
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import PlanStep
-from etcd_dr.domain.signatures import SignatureCheck, SignedRecord
+from etcd_dr.domain.signatures import SignatureCheck
 from etcd_dr.errors import (
     Busy,
     EtcdDrError,
     JournalDamaged,
+    ManifestInvalid,
+    ManifestVersionUnknown,
     ObjectExists,
     ObjectMissing,
     RecoveryError,
@@ -88,7 +90,8 @@ def read_remote_entries(
     except JournalDamaged:
         stored = sorted(remote.unvalidated_entries(recovery_id), key=lambda entry: entry.number)
         numbers = {entry.number for entry in stored}
-        if not stored or stored != [entry for entry in local if entry.number in numbers]:
+        same_numbers = [entry for entry in local if entry.number in numbers]
+        if not stored or common_prefix_length(stored, same_numbers) < len(stored):
             raise
         return tuple(stored[: common_prefix_length(local, stored)])
 
@@ -185,7 +188,7 @@ class MirroredJournal:
                     self._mirrored_counts[recovery_id] = entry.number
                 if local:
                     self._catch_up(recovery_id)
-            return local if len(local) >= len(remote) else remote
+            return (*local, *remote[shared_count:])
 
     def recovery_ids(self) -> Sequence[str]:
         ids = set(self._local.recovery_ids())
@@ -197,14 +200,14 @@ class MirroredJournal:
                 raise
         return sorted(ids)
 
-    def put_report(self, recovery_id: str, name: str, body: bytes) -> None:
+    def put_report(self, recovery_id: str, name: str, body: bytes, *, without_names: bytes = b"") -> None:
         """Store a report. This also retries the missing entries at once, because no more entries will follow."""
         with self._mutex:
             self._local.put_report(recovery_id, name, body)
             if not self._catch_up(recovery_id):
                 return
             try:
-                self._mirror.put_report(recovery_id, name, body)
+                self._mirror.put_report(recovery_id, name, body, without_names=without_names)
             except StoreError as error:
                 self._warn(error)
 
@@ -286,16 +289,25 @@ class _CachedJournalEntry(NamedTuple):
     signature_check: SignatureCheck
 
 
-class StoreJournal:
+class UnverifiedJournal:
     """A JournalStore under the cluster's `recoveries/` prefix in an object store.
 
+    It also returns untrusted records, so that they can be shown or compared with a local journal. Call
+    `require_trusted` before you act on them, or use `StoreJournal`.
+
     A journal with more than `max_entries` entries is treated as damaged. `trust_unsigned` lists the IDs of recoveries
-    that the user trusts without a signature.
+    that the user trusts without a signature. `withholds_names` omits the names of objects and keys from new records.
     """
 
     def __init__(
-        self, archive: Archive, *, max_entries: int | None = None, trust_unsigned: Collection[str] = ()
+        self,
+        archive: Archive,
+        *,
+        max_entries: int | None = None,
+        trust_unsigned: Collection[str] = (),
+        withholds_names: bool = False,
     ) -> None:
+        self._withholds_names = withholds_names
         self._archive = archive
         self._store = archive.store
         self._layout = archive.layout
@@ -348,9 +360,10 @@ class StoreJournal:
         names = self._store.list_folders(self._layout.recoveries)
         return sorted(name for name in names if is_recovery_id(name))
 
-    def put_report(self, recovery_id: str, name: str, body: bytes) -> None:
+    def put_report(self, recovery_id: str, name: str, body: bytes, *, without_names: bytes = b"") -> None:
         if not is_report_name(name):
             raise UsageError("invalid report name", subject=name[:80])
+        body = without_names if self._withholds_names else body
         self._store.put(f"{self._folder(recovery_id)}{name}", body, if_absent=False)
 
     def is_trusted(self, recovery_id: str) -> bool:
@@ -381,10 +394,14 @@ class StoreJournal:
             ),
         )
 
-    def _read(self, kind: type[_RecordT], key: str, *, limit_bytes: int) -> tuple[_RecordT, SignatureCheck]:
-        signed = SignedRecord.of(self._store.get(key, limit_bytes=limit_bytes))
-        signature_check = self._store.signatures.verify(signed, record_path=self._layout.signing_path(key))
-        return parse_recovery_record(kind, signed.body, subject=self._store.url(key)), signature_check
+    def _read(self, kind: type[Record], key: str, *, limit_bytes: int) -> tuple[Record, SignatureCheck]:
+        loaded = self._archive.read(kind, key, limit_bytes=limit_bytes)
+        try:
+            return loaded.unverified, loaded.signature
+        except ManifestVersionUnknown:
+            raise
+        except ManifestInvalid as error:
+            raise journal_damaged_error(error.message, subject=self._store.url(key)) from error
 
     def _remember_if_untrusted(self, signature_check: SignatureCheck, recovery_id: str, *, number: int) -> None:
         if not signature_check.is_acceptable:
@@ -409,7 +426,8 @@ class StoreJournal:
 
     def _write_once(self, key: str, record: Plan | JournalEntry, *, limit_bytes: int, description: str) -> None:
         try:
-            self._archive.write_once(key, record, limit_bytes=limit_bytes)
+            stored = record.without_names() if self._withholds_names else record
+            self._archive.write_once(key, stored, limit_bytes=limit_bytes)
         except ObjectExists as error:
             raise Busy(
                 "this recovery was also run on another machine or with another state directory, and the store "
@@ -417,6 +435,20 @@ class StoreJournal:
                 subject=self._store.url(key),
                 next_step=hint("Check the progress of the recovery:", ShellCommand("etcd-dr recover status")),
             ) from error
+
+
+class StoreJournal(UnverifiedJournal):
+    """A journal in a store that raises RecoveryNotVouched instead of returning an untrusted record."""
+
+    def plan(self, recovery_id: str) -> Plan | None:
+        plan = super().plan(recovery_id)
+        self.require_trusted(recovery_id, [0])
+        return plan
+
+    def unvalidated_entries(self, recovery_id: str) -> Sequence[JournalEntry]:
+        entries = super().unvalidated_entries(recovery_id)
+        self.require_trusted(recovery_id, [entry.number for entry in entries])
+        return entries
 
 
 class JournalRecorder:

@@ -110,9 +110,9 @@ def read_undo_catalog(archive: Archive) -> UndoCatalog:
             unreadable[undo_id] = loaded
         elif isinstance(outcome, LoadedRecord):
             signature = outcome.signature if loaded.signature.is_acceptable else loaded.signature
-            runs.append(UndoRun(loaded.record, outcome.record, signature))
+            runs.append(UndoRun(loaded.unverified, outcome.unverified, signature))
         else:
-            runs.append(UndoRun(loaded.record, None, loaded.signature, outcome_error=outcome))
+            runs.append(UndoRun(loaded.unverified, None, loaded.signature, outcome_error=outcome))
     return UndoCatalog(group_jobs(runs), unreadable, tuple(result.archive.name for result in results if result.error))
 
 
@@ -154,7 +154,7 @@ def _read_records(
         key = keys[undo_id]
         try:
             loaded = reader.request(key, lambda: store.read(kind, key, limit_bytes=limit_bytes))
-            _check_location(loaded.record, undo_id, url=store.store.url(key))
+            _check_location(loaded.unverified, undo_id, url=store.store.url(key))
         except StoreUnreachable:
             raise
         except (StoreError, ManifestVersionUnknown) as error:

@@ -146,7 +146,7 @@ def read_catalog(
         if detects_vanished
         else (),
         recovered=_read_last_recovery(archive) if with_recoveries else None,
-        recoveries=read_recorded_recoveries(records, newest_at=min(all_snapshots[-1].taken_at, now))
+        recoveries=read_recorded_recoveries(records, newest_at=min((snapshots or all_snapshots)[-1].confirmed_at, now))
         if all_snapshots and newest is None
         else (),
     ).of_clone(None)
@@ -339,10 +339,9 @@ def _was_removed(records: RecordReader, snapshot_id: str) -> bool | None:
     """
     key = records.archive.layout.removal_record(SnapshotId.parse(snapshot_id))
     try:
-        removal = records.read_uncached(RemovedSnapshot, key)
-        was_removed = removal.signature.status is SignatureStatus.SIGNED and removal.record.id == snapshot_id
+        removal = records.read_uncached(RemovedSnapshot, key).record
     except StoreUnreachable:
         return None
     except (StoreError, ManifestInvalid):
         return False
-    return was_removed
+    return removal is not None and removal.id == snapshot_id

@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.cluster_fingerprint import EMPTY_FINGERPRINT, ClusterMatch
-from etcd_dr.domain.snapshots.catalog import ClusterMarker
+from etcd_dr.domain.snapshots.catalog import ClusterMarker, saved_cluster_ids
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.errors import ConfigError, ForeignCluster, LocalStorageFull, ObjectExists, ObjectLocked
@@ -28,6 +28,7 @@ from etcd_dr.workflows.clusters import load_marker_record, read_marker
 from etcd_dr.workflows.health.observe_members import LiveCluster
 from etcd_dr.workflows.markers import read_combined_marker, write_marker_extension
 from etcd_dr.workflows.snapshots.ancestry import NewDatabase, Predecessors
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.verify import VerifyDependencies, verify_snapshot
 
 
@@ -36,8 +37,8 @@ def claim_prefix(
 ) -> tuple[ClusterMarker, str]:
     """Claim the store prefix for a cluster, and return the cluster marker and the action taken.
 
-    The action is `created`, `extended`, `signed`, or an empty string if nothing changed. An existing unsigned marker is
-    signed as is. Raises ForeignCluster if the prefix belongs to a different cluster and `accept_new_cluster_id` is not
+    The action is `created`, `extended`, `signed`, or an empty string if nothing changed. An unsigned marker is signed,
+    but keeps only the IDs of the trusted snapshots if signatures are required. Raises ForeignCluster if the prefix belongs to a different cluster and `accept_new_cluster_id` is not
     set.
     """
     cluster_id = format_etcd_id(etcd_cluster_id)
@@ -54,11 +55,16 @@ def claim_prefix(
             stored = load_marker_record(archive)
         if stored is None:
             return new_marker, "created"
-    marker = stored.record
-    has_signature = bool(stored.signed.signature)
+    marker = stored.unverified
     is_trusted = stored.signature.is_acceptable
-    if cluster_id in marker.etcd_cluster_ids:
-        if not archive.store.signatures.public_key or (has_signature and is_trusted):
+    signatures = archive.store.signatures
+    is_known = cluster_id in marker.etcd_cluster_ids
+    if not is_trusted and signatures.public_key and (is_known or accept_new_cluster_id):
+        # Signing the stored IDs would make forged ones trusted.
+        marker = marker.replace(etcd_cluster_ids=_signed_cluster_ids(archive, cluster_id))
+        return marker, "signed" if _update_marker(archive, marker) else ""
+    if is_known:
+        if not signatures.public_key or stored.has_signature:
             return marker, ""
         return marker, "signed" if _update_marker(archive, marker) else ""
     if not accept_new_cluster_id:
@@ -78,6 +84,11 @@ def claim_prefix(
         )
     extended = marker.replace(etcd_cluster_ids=(*marker.etcd_cluster_ids, cluster_id))
     return extended, "extended" if _update_marker(archive, extended) else ""
+
+
+def _signed_cluster_ids(archive: Archive, cluster_id: str) -> tuple[str, ...]:
+    snapshots = read_catalog(archive.without_copies, with_verifications=False, with_hidden=False).trusted
+    return tuple(dict.fromkeys([*saved_cluster_ids(snapshots), cluster_id]))
 
 
 def _update_marker(archive: Archive, marker: ClusterMarker) -> bool:

@@ -143,7 +143,7 @@ def record_with_snapshot(store: Archive, manifest: Manifest, verification: Verif
     """Write a verification result to one store. Raises ObjectMissing if that store does not hold the snapshot."""
     key = store.layout.manifest(manifest.snapshot_id)
     try:
-        is_same = store.read(Manifest, key).record.stored_digest == manifest.stored_digest
+        is_same = store.read(Manifest, key).unverified.stored_digest == manifest.stored_digest
     except ManifestInvalid:
         is_same = False
     if not is_same:

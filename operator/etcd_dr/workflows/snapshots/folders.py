@@ -32,7 +32,7 @@ from etcd_dr.domain.layout import (
 from etcd_dr.domain.snapshots.archived import ArchiveState
 from etcd_dr.domain.snapshots.catalog import UncommittedEntry, UnreadableEntry
 from etcd_dr.domain.snapshots.manifest import Manifest
-from etcd_dr.domain.snapshots.pin import Pin
+from etcd_dr.domain.snapshots.pin import Pin, UntrustedPin
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
 from etcd_dr.domain.snapshots.verification import Verification, VerificationLevel, VerificationName, VerificationResult
 from etcd_dr.errors import (
@@ -190,7 +190,7 @@ class FolderReader:
                 store_error=error if isinstance(error, StoreError) else None,
                 is_manifest_unknown=isinstance(error, StoreError | ManifestVersionUnknown),
             )
-        manifest = loaded.record
+        manifest = loaded.unverified
         verifications = (
             self._read_current_verifications(folder, manifest, attestation)
             if self.with_verifications
@@ -230,7 +230,7 @@ class FolderReader:
 
     def _read_manifest(self, folder: SnapshotFolder, stored: StoreEntry) -> LoadedRecord[Manifest]:
         loaded = self.records.read(stored, Manifest)
-        manifest = loaded.record
+        manifest = loaded.unverified
         if manifest.id != folder.name or manifest.cluster != self.records.archive.cluster:
             raise ManifestInvalid(
                 "the manifest belongs to another snapshot, "
@@ -284,7 +284,7 @@ class FolderReader:
         manifest.
         """
         loaded = self.records.read(stored, Verification)
-        verification = loaded.record
+        verification = loaded.unverified
         if verification.level is not level:
             raise ManifestInvalid(
                 f"verification level mismatch: the record has {verification.level}, but its file name has {level}",
@@ -293,7 +293,8 @@ class FolderReader:
         signature = loaded.signature if attestation is None else attestation.signature_for(loaded)
         if signature.is_acceptable:
             return verification, not verification.passed or verification.matches(manifest)
-        return verification.replace(expects=None), False  # Discard the untrusted description of the environment.
+        # A passed result is listed only with an untrusted snapshot, so that the user can review it.
+        return verification.replace(expects=None), False
 
     def _read_pin(self, folder: SnapshotFolder) -> Pin | None:
         if (stored := folder.find(PIN_NAME)) is None:
@@ -315,16 +316,11 @@ class FolderReader:
         except ObjectMissing:
             return None
         except _READ_ERRORS as error:
-            return Pin(
-                at=stored.modified_at,
-                by="unknown",
-                reason=f"cannot read the pin: {error.message}",
-                accepts_history=False,
-            )
+            return UntrustedPin(at=stored.modified_at, by="unknown", reason=f"cannot read the pin: {error.message}")
+        if pin is None:
+            return UntrustedPin(at=stored.modified_at, by="unknown", reason="cannot read the pin: it is invalid")
         if pin.fall is None:
             return pin
-        if not loaded.signature.is_acceptable:  # An untrusted pin protects the snapshot but must not trigger an alert.
-            return pin.replace(fall=None, accepts_history=False)
         at = self._corrected_time(pin.fall.at, stored)
         return pin if at == pin.fall.at else pin.replace(fall=pin.fall.replace(at=at))
 

@@ -191,9 +191,9 @@ def _read_stored_index(archive: Archive, now: datetime) -> tuple[LoadedRecord[In
         stored = archive.store.get(key, limit_bytes=_MAX_INDEX_BYTES)
         end = stored.index(b"\n")
         head = LoadedRecord(archive, IndexHead, key, stored[:end])
-        if (archive.store.signatures.are_required and not head.known_key) or is_in_future(head.record.at, now=now):
+        if (record := head.record) is None or is_in_future(record.at, now=now):
             return None
-        index = CatalogIndex.of(head.record, memoryview(stored)[end + 1 :], subject=archive.store.url(key))
+        index = CatalogIndex.of(record, memoryview(stored)[end + 1 :], subject=archive.store.url(key))
         return (head, index) if index else None
     return None
 

@@ -76,9 +76,9 @@ def _list_protected_ids(store: Archive) -> set[str]:
             continue
         ids.add(folder.name)
         with suppress(ManifestInvalid):
-            loaded = LoadedRecord(store, Pin, stored.key, body)
-            if loaded.record.history_id and loaded.signature.is_acceptable:
-                ids.add(loaded.record.history_id)
+            pin = LoadedRecord(store, Pin, stored.key, body).record
+            if pin is not None and pin.history_id:
+                ids.add(pin.history_id)
     return ids
 
 

@@ -40,7 +40,7 @@ def read_pin_chain(archive: Archive, snapshot_id: SnapshotId) -> PinChain:
         release = LoadedRecord(archive, PinRelease, key, body)
         if key == archive.layout.pin(snapshot_id) or not _is_release(release):
             current = body
-        elif release.signature.is_acceptable:
+        elif release.record is not None:
             current = None
         digest.update(body + b"\n")  # Even an empty record must change the key.
         key = f"{archive.layout.folder(snapshot_id)}{PIN_SUCCESSOR_PREFIX}{digest.hexdigest()[:16]}.json"
@@ -48,7 +48,7 @@ def read_pin_chain(archive: Archive, snapshot_id: SnapshotId) -> PinChain:
 
 def _is_release(loaded: LoadedRecord[PinRelease]) -> bool:
     try:
-        _ = loaded.record
+        loaded.validate()
     except ManifestInvalid:
         return False
     return True

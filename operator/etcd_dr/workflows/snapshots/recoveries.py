@@ -12,13 +12,14 @@ from functools import partial
 
 from pydantic import AwareDatetime
 
-from etcd_dr.domain.layout import format_compact_time
+from etcd_dr.domain.layout import format_compact_time, parse_compact_time
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.snapshots.recovery_facts import HISTORY_PROTECTION, RecordedRecovery, RecoveryEnd
 from etcd_dr.errors import ManifestInvalid, StoreError, StoreUnreachable
 from etcd_dr.workflows.archive import Archive, RecordReader
 
 _DATED_ID = re.compile(r"\d{8}T\d{6}Z[\w-]{0,64}", re.ASCII)
+_TIME_LENGTH = len("20260820T030000Z")
 _MAX_RECOVERIES = 50
 _MAX_RECORD_BYTES = 32 << 20
 _ENDS = {"aborted": RecoveryEnd.ABORTED, "finished": RecoveryEnd.FINISHED}
@@ -36,6 +37,10 @@ class _PlannedCluster(StoredRecord):
 class _PlanExcerpt(StoredRecord):
     source: _PlannedSource | None = None
     expected: _PlannedCluster | None = None
+
+    def if_untrusted(self) -> _PlanExcerpt:
+        """An untrusted plan only keeps its snapshot."""
+        return _PlanExcerpt(source=self.source)
 
 
 class _EntryExcerpt(StoredRecord):
@@ -56,7 +61,9 @@ def read_recorded_recoveries(records: RecordReader, *, newest_at: datetime) -> t
         raise
     except StoreError:
         return ()
-    return tuple(filter(None, records.read_all(partial(_try_read, archive), recent[-_MAX_RECOVERIES:])))
+    if not archive.store.signatures.are_required:  # Otherwise, forged recoveries could displace the genuine ones.
+        recent = recent[-_MAX_RECOVERIES:]
+    return tuple(filter(None, records.read_all(partial(_try_read, archive), recent)))
 
 
 def _try_read(archive: Archive, recovery_id: str) -> RecordedRecovery | None:
@@ -65,26 +72,31 @@ def _try_read(archive: Archive, recovery_id: str) -> RecordedRecovery | None:
         return ended[recovery_id]
     folder = f"{archive.layout.recoveries}{recovery_id}/"
     try:
-        entry_keys = [stored.key for stored in archive.store.list(f"{folder}journal/")]
+        entry_keys = sorted(stored.key for stored in archive.store.list(f"{folder}journal/"))
         if not entry_keys:
             return None
-        plan = archive.read(_PlanExcerpt, f"{folder}plan.json", limit_bytes=_MAX_RECORD_BYTES)
-        entry = archive.read(_EntryExcerpt, max(entry_keys), limit_bytes=_MAX_RECORD_BYTES)
-        source = plan.record.source
-        end = _ENDS.get(entry.record.kind, RecoveryEnd.UNFINISHED)
+        loaded = archive.read(_PlanExcerpt, f"{folder}plan.json", limit_bytes=_MAX_RECORD_BYTES)
+        plan = loaded.record
+        # A forged entry must not hide how a recovery ended.
+        entries = (archive.read(_EntryExcerpt, key, limit_bytes=_MAX_RECORD_BYTES) for key in reversed(entry_keys))
+        entry = (
+            next(filter(None, (entry.record for entry in entries)), None) if loaded.signature.is_acceptable else None
+        )
+        changed_at = entry.at if entry is not None else parse_compact_time(recovery_id[:_TIME_LENGTH])
     except StoreUnreachable:
         raise
-    except (StoreError, ManifestInvalid):
+    except (StoreError, ManifestInvalid, ValueError):
         return None
+    end = _ENDS.get(entry.kind, RecoveryEnd.UNFINISHED) if entry is not None else RecoveryEnd.UNFINISHED
     recovery = None
-    if source is not None:
+    if plan is not None and plan.source is not None:
         recovery = RecordedRecovery(
             recovery_id,
             end,
-            min(entry.record.at, archive.context.clock.now()),
-            snapshot_id=source.name if source.kind == "snapshot" else "",
-            cluster_id=plan.record.expected.cluster_id if plan.record.expected is not None else "",
-            is_trusted=plan.signature.is_acceptable and entry.signature.is_acceptable,
+            min(changed_at, archive.context.clock.now()),
+            snapshot_id=plan.source.name if plan.source.kind == "snapshot" else "",
+            cluster_id=plan.expected.cluster_id if plan.expected is not None else "",
+            is_trusted=entry is not None,
         )
     if end is not RecoveryEnd.UNFINISHED:
         ended[recovery_id] = recovery

@@ -223,7 +223,7 @@ def _find_manifest_problem(archive: Archive, snapshot_id: SnapshotId) -> str:
     try:
         if archive.store.head(key).size_bytes > MAX_MANIFEST_BYTES:
             return "the manifest is too large"
-        manifest = archive.read(Manifest, key).record
+        manifest = archive.read(Manifest, key).unverified
     except ManifestVersionUnknown:
         raise
     except ManifestInvalid as error:
@@ -489,8 +489,9 @@ def read_removal_records(archive: Archive, listed: Iterable[ListedRemoval]) -> t
             loaded = records.read(removal.stored, RemovedSnapshot)
         except (ObjectMissing, ManifestInvalid):
             return None
-        matches_location = (loaded.record.id, loaded.record.cluster) == (str(removal.snapshot_id), archive.cluster)
-        return CheckedRemoval(loaded.record, loaded.signature) if matches_location else None
+        removed = loaded.unverified
+        matches_location = (removed.id, removed.cluster) == (str(removal.snapshot_id), archive.cluster)
+        return CheckedRemoval(removed, loaded.signature) if matches_location else None
 
     return tuple(removal for removal in records.read_all(read, list(listed)) if removal is not None)
 
@@ -519,7 +520,7 @@ def _read_referenced_ids(archive: Archive) -> frozenset[str]:
 
     def read_references(stored: StoreEntry) -> list[str]:
         try:
-            return [reference.id for reference in records.read(stored, Manifest).record.previous]
+            return [reference.id for reference in records.read(stored, Manifest).unverified.previous]
         except StoreUnreachable:
             raise
         except (StoreError, ManifestInvalid):

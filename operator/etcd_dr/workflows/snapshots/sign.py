@@ -66,7 +66,7 @@ def find_unsigned(archive: Archive, catalog: Catalog) -> tuple[Snapshot, ...]:
 
 def _has_signature(archive: Archive, snapshot: Snapshot) -> bool:
     layout = archive.layout
-    is_signed = bool(archive.read(Manifest, layout.manifest(snapshot.id)).signed.signature)
+    is_signed = archive.read(Manifest, layout.manifest(snapshot.id)).has_signature
     return is_signed or archive.size_of(layout.attestation(snapshot.id)) is not None
 
 
@@ -99,8 +99,8 @@ def _unsigned_removal(archive: Archive, name: str, *, by: str) -> RemovedSnapsho
         stored = archive.read(RemovedSnapshot, archive.layout.removal_record(snapshot_id))
         if stored.known_key:
             return None
-        if (stored.record.id, stored.record.cluster) == (name, archive.cluster):
-            return stored.record
+        if (removed := stored.record) is not None and (removed.id, removed.cluster) == (name, archive.cluster):
+            return removed
     except StoreUnreachable:
         raise
     except (StoreError, ManifestInvalid):
@@ -132,7 +132,7 @@ def _digest_records(snapshot: Snapshot, archive: Archive) -> Mapping[str, Digest
             continue
         body = archive.store.get(stored.key, limit_bytes=MAX_MANIFEST_BYTES)
         digests[name] = Digest.of_sha256(hashlib.sha256(body).digest())
-        if name == MANIFEST_NAME and LoadedRecord(archive, Manifest, stored.key, body).record != snapshot.manifest:
+        if name == MANIFEST_NAME and LoadedRecord(archive, Manifest, stored.key, body).unverified != snapshot.manifest:
             raise ManifestInvalid("the manifest changed during verification", subject=archive.store.url(stored.key))
     return digests
 

@@ -23,7 +23,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from etcd_dr.domain.records import canonical_json, parse_record
+from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.slot_claims import (
     MAX_CLAIM_BYTES,
@@ -194,10 +194,10 @@ class SlotArbiter:
                 return None
             raise
         has_unknown_signer = bool(signatures.public_key) and not loaded.known_key
-        if not loaded.signature.is_acceptable:
+        if (decision := loaded.record) is None:
             return None
-        check_decision(loaded.record, subject=self.archive.store.url(key), cluster=self.archive.cluster, slot=slot)
-        return _StoredDecision(loaded.record, has_unknown_signer)
+        check_decision(decision, subject=self.archive.store.url(key), cluster=self.archive.cluster, slot=slot)
+        return _StoredDecision(decision, has_unknown_signer)
 
     def _is_abandoned(self, existing: _StoredDecision) -> bool:
         """Return whether a slot's decision record has an unknown signer and is still uncommitted after a minute.
@@ -223,8 +223,7 @@ class SlotArbiter:
             return 0, None
         key = self._claim_key(slot, number)
         try:
-            body = self.archive.store.get(key, limit_bytes=MAX_CLAIM_BYTES)
-            return number, parse_record(SlotClaim, body, subject=self.archive.store.url(key))
+            return number, self.archive.read(SlotClaim, key, limit_bytes=MAX_CLAIM_BYTES).unverified
         except ObjectMissing:
             return number - 1, None  # The claim was released after the listing.
         except ManifestInvalid as error:
@@ -311,8 +310,7 @@ def find_active_claim(archive: Archive) -> SlotClaim | None:
         age = abs(now - stored.modified_at)
         if folder not in decided and age < _MAX_CLAIM_AGE:
             with suppress(ObjectMissing, ManifestInvalid):
-                body = store.get(stored.key, limit_bytes=MAX_CLAIM_BYTES)
-                claim = parse_record(SlotClaim, body, subject=store.url(stored.key))
+                claim = archive.read(SlotClaim, stored.key, limit_bytes=MAX_CLAIM_BYTES).unverified
                 if age.total_seconds() < claim.life_seconds:
                     return claim
     return None

@@ -50,7 +50,7 @@ def find_expired_jobs(
 
 def _try_read_record(folder: UndoFolder) -> UndoRecord | None:
     try:
-        return folder.archive.read(UndoRecord, folder.archive.layout.undo_record(folder.id)).record
+        return folder.archive.read(UndoRecord, folder.archive.layout.undo_record(folder.id)).unverified
     except StoreUnreachable:
         raise
     except (StoreError, ManifestInvalid):

@@ -13,7 +13,7 @@ from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import Busy, JournalDamaged, RecoveryNotVouched, StoreUnreachable
-from etcd_dr.workflows.journal.store import MirroredJournal, StoreJournal
+from etcd_dr.workflows.journal.store import MirroredJournal, UnverifiedJournal
 from fakes.clock import START_TIME
 from fakes.signers import SigningUser, make_signatures
 
@@ -25,28 +25,28 @@ def entry(number: int, *, by: str = "alice") -> JournalEntry:
     return JournalEntry(recovery_id=ID, number=number, at=at, kind=EntryKind.INTENT, by=by)
 
 
-def memory_journal() -> StoreJournal:
+def memory_journal() -> UnverifiedJournal:
     """Return an in-memory substitute for a DirectoryJournal. Both pass the same contract suite."""
-    return StoreJournal(FakeEnvironment().archive)
+    return UnverifiedJournal(FakeEnvironment().archive)
 
 
 @pytest.fixture
-def local() -> StoreJournal:
+def local() -> UnverifiedJournal:
     return memory_journal()
 
 
 @pytest.fixture
-def mirror(env: FakeEnvironment) -> StoreJournal:
-    return StoreJournal(env.archive)
+def mirror(env: FakeEnvironment) -> UnverifiedJournal:
+    return UnverifiedJournal(env.archive)
 
 
 @pytest.fixture
-def journal(env: FakeEnvironment, local: StoreJournal, mirror: StoreJournal) -> MirroredJournal:
+def journal(env: FakeEnvironment, local: UnverifiedJournal, mirror: UnverifiedJournal) -> MirroredJournal:
     return MirroredJournal(local, mirror, env.context)
 
 
 def test_appends_locally_during_an_outage_and_updates_the_mirror_later(
-    env: FakeEnvironment, journal: MirroredJournal, local: StoreJournal, mirror: StoreJournal
+    env: FakeEnvironment, journal: MirroredJournal, local: UnverifiedJournal, mirror: UnverifiedJournal
 ) -> None:
     """The mirror is retried at intervals, so an unreachable store does not cost a timeout for each step."""
     env.store.faults.is_unreachable = True
@@ -70,7 +70,7 @@ def test_appends_locally_during_an_outage_and_updates_the_mirror_later(
 
 
 def test_reports_the_first_entry_that_conflicts_with_another_run(
-    journal: MirroredJournal, local: StoreJournal, mirror: StoreJournal
+    journal: MirroredJournal, local: UnverifiedJournal, mirror: UnverifiedJournal
 ) -> None:
     local.append(entry(1))
     mirror.append(entry(1))
@@ -85,7 +85,7 @@ def test_reports_the_first_entry_that_conflicts_with_another_run(
 
 
 def test_reading_updates_the_mirror_unless_the_journal_is_read_only(
-    env: FakeEnvironment, journal: MirroredJournal, local: StoreJournal, mirror: StoreJournal
+    env: FakeEnvironment, journal: MirroredJournal, local: UnverifiedJournal, mirror: UnverifiedJournal
 ) -> None:
     local.append(entry(1))
     local.append(entry(2))
@@ -101,7 +101,7 @@ def test_reading_updates_the_mirror_unless_the_journal_is_read_only(
 
 
 def test_reading_copies_missing_entries_from_the_mirror(
-    journal: MirroredJournal, local: StoreJournal, mirror: StoreJournal
+    journal: MirroredJournal, local: UnverifiedJournal, mirror: UnverifiedJournal
 ) -> None:
     mirror.append(entry(1))
 
@@ -119,10 +119,10 @@ def test_unreachable_mirror_is_an_error_without_local_entries(env: FakeEnvironme
 
 @pytest.mark.parametrize("is_new", [True, False])
 def test_an_append_only_writes_if_the_mirror_is_up_to_date(
-    env: FakeEnvironment, mirror: StoreJournal, is_new: bool
+    env: FakeEnvironment, mirror: UnverifiedJournal, is_new: bool
 ) -> None:
     disk = FakeEnvironment()
-    journal = MirroredJournal(StoreJournal(disk.archive), mirror, env.context)
+    journal = MirroredJournal(UnverifiedJournal(disk.archive), mirror, env.context)
     assert journal.lag == 0
     if is_new:
         journal.create(make_empty_plan())
@@ -145,13 +145,13 @@ def test_warns_if_the_report_cannot_be_mirrored(env: FakeEnvironment, journal: M
     assert [event.fields["reason"] for event in env.events.named("journal.mirror_lags")] == ["timed out"]
 
 
-def store_entries(journal: StoreJournal, *numbers: int) -> None:
+def store_entries(journal: UnverifiedJournal, *numbers: int) -> None:
     for number in numbers:
         journal.append(entry(number))
 
 
 def test_does_not_extend_the_journal_of_another_run_if_the_mirror_could_not_be_read(
-    env: FakeEnvironment, journal: MirroredJournal, local: StoreJournal, mirror: StoreJournal
+    env: FakeEnvironment, journal: MirroredJournal, local: UnverifiedJournal, mirror: UnverifiedJournal
 ) -> None:
     store_entries(local, 1, 2, 3)
     store_entries(mirror, 1, 2)
@@ -169,8 +169,8 @@ def test_does_not_extend_the_journal_of_another_run_if_the_mirror_could_not_be_r
 def test_fills_the_gaps_in_the_mirror_unless_the_journal_is_read_only(
     env: FakeEnvironment,
     journal: MirroredJournal,
-    local: StoreJournal,
-    mirror: StoreJournal,
+    local: UnverifiedJournal,
+    mirror: UnverifiedJournal,
     stored: tuple[int, ...],
     lag: int,
 ) -> None:
@@ -188,7 +188,7 @@ def test_fills_the_gaps_in_the_mirror_unless_the_journal_is_read_only(
 
 
 def test_a_gap_that_cannot_be_filled_yet_does_not_block_the_local_journal(
-    env: FakeEnvironment, journal: MirroredJournal, local: StoreJournal, mirror: StoreJournal
+    env: FakeEnvironment, journal: MirroredJournal, local: UnverifiedJournal, mirror: UnverifiedJournal
 ) -> None:
     store_entries(local, 1, 2, 3)
     store_entries(mirror, 1, 3)
@@ -200,7 +200,7 @@ def test_a_gap_that_cannot_be_filled_yet_does_not_block_the_local_journal(
 
 @pytest.mark.parametrize("last", [entry(3, by="bob"), entry(4)], ids=["different entry", "unknown entry"])
 def test_does_not_fill_a_gap_before_an_entry_that_the_local_journal_lacks(
-    journal: MirroredJournal, local: StoreJournal, mirror: StoreJournal, last: JournalEntry
+    journal: MirroredJournal, local: UnverifiedJournal, mirror: UnverifiedJournal, last: JournalEntry
 ) -> None:
     store_entries(local, 1, 2, 3)
     store_entries(mirror, 1)
@@ -213,13 +213,13 @@ def test_does_not_fill_a_gap_before_an_entry_that_the_local_journal_lacks(
 
 
 def verifying_journal(
-    env: FakeEnvironment, local: StoreJournal, *, trust_unsigned: Collection[str] = ()
+    env: FakeEnvironment, local: UnverifiedJournal, *, trust_unsigned: Collection[str] = ()
 ) -> MirroredJournal:
-    mirror = StoreJournal(env.archive, trust_unsigned=trust_unsigned)
+    mirror = UnverifiedJournal(env.archive, trust_unsigned=trust_unsigned)
     return MirroredJournal(local, mirror, env.context, require_trusted=mirror.require_trusted)
 
 
-def start_recovery(env: FakeEnvironment, local: StoreJournal, *, is_signed: bool) -> None:
+def start_recovery(env: FakeEnvironment, local: UnverifiedJournal, *, is_signed: bool) -> None:
     """Write a plan and one entry to a store that requires signatures. Later writes have no signing key."""
     owner = SigningUser(env.directory, "owner")
     verify_only = make_signatures(env.directory, trusting=[owner])
@@ -237,13 +237,15 @@ def assert_resumable(journal: MirroredJournal) -> None:
     assert journal.entries(ID) == (entry(1), entry(2))
 
 
-def test_signed_recovery_can_be_resumed_on_another_machine(env: FakeEnvironment, local: StoreJournal) -> None:
+def test_signed_recovery_can_be_resumed_on_another_machine(env: FakeEnvironment, local: UnverifiedJournal) -> None:
     start_recovery(env, local, is_signed=True)
 
     assert_resumable(verifying_journal(env, memory_journal()))
 
 
-def test_unsigned_recovery_can_be_resumed_on_the_original_machine(env: FakeEnvironment, local: StoreJournal) -> None:
+def test_unsigned_recovery_can_be_resumed_on_the_original_machine(
+    env: FakeEnvironment, local: UnverifiedJournal
+) -> None:
     start_recovery(env, local, is_signed=False)
 
     assert_resumable(verifying_journal(env, local))
@@ -257,7 +259,7 @@ def test_unsigned_recovery_can_be_resumed_on_the_original_machine(env: FakeEnvir
     ],
 )
 def test_rejects_an_unsigned_record_unless_the_recovery_is_explicitly_trusted(
-    env: FakeEnvironment, local: StoreJournal, path: str, record: Plan | JournalEntry
+    env: FakeEnvironment, local: UnverifiedJournal, path: str, record: Plan | JournalEntry
 ) -> None:
     start_recovery(env, local, is_signed=True)
     env.store.add_object(f"{env.layout.recoveries}{ID}/{path}", canonical_json(record))
@@ -273,7 +275,7 @@ def test_rejects_an_unsigned_record_unless_the_recovery_is_explicitly_trusted(
 
 
 def test_reading_during_an_outage_reports_the_local_entries_as_lag(
-    env: FakeEnvironment, journal: MirroredJournal, local: StoreJournal
+    env: FakeEnvironment, journal: MirroredJournal, local: UnverifiedJournal
 ) -> None:
     store_entries(local, 1, 2)
     env.store.faults.is_unreachable = True
@@ -284,7 +286,7 @@ def test_reading_during_an_outage_reports_the_local_entries_as_lag(
 
 
 def test_report_is_not_mirrored_if_the_entries_cannot_be_mirrored(
-    env: FakeEnvironment, journal: MirroredJournal, local: StoreJournal
+    env: FakeEnvironment, journal: MirroredJournal, local: UnverifiedJournal
 ) -> None:
     store_entries(local, 1, 2)
     env.store.faults.is_unreachable = True
@@ -295,7 +297,7 @@ def test_report_is_not_mirrored_if_the_entries_cannot_be_mirrored(
 
 
 def test_mirrors_the_plan_of_a_recovery_that_was_started_without_the_store(
-    journal: MirroredJournal, local: StoreJournal, mirror: StoreJournal
+    journal: MirroredJournal, local: UnverifiedJournal, mirror: UnverifiedJournal
 ) -> None:
     local.create(make_empty_plan())
 

@@ -11,7 +11,7 @@ from builders.recovery import make_empty_plan
 from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.steps import FenceWriters
 from etcd_dr.errors import JournalDamaged, RecoveryError, RecoveryNotVouched, StoreUnreachable, UsageError
-from etcd_dr.workflows.journal.store import JournalRecorder, MirroredJournal, StoreJournal, require_plan
+from etcd_dr.workflows.journal.store import JournalRecorder, MirroredJournal, UnverifiedJournal, require_plan
 from fakes.clock import START_TIME
 from fakes.signers import SigningUser, make_signatures
 
@@ -31,17 +31,17 @@ def local_env() -> FakeEnvironment:
 
 
 @pytest.fixture
-def local(local_env: FakeEnvironment) -> StoreJournal:
-    return StoreJournal(local_env.archive)
+def local(local_env: FakeEnvironment) -> UnverifiedJournal:
+    return UnverifiedJournal(local_env.archive)
 
 
 @pytest.fixture
-def remote(env: FakeEnvironment) -> StoreJournal:
-    return StoreJournal(env.archive)
+def remote(env: FakeEnvironment) -> UnverifiedJournal:
+    return UnverifiedJournal(env.archive)
 
 
 @pytest.fixture
-def mirrored(env: FakeEnvironment, local: StoreJournal, remote: StoreJournal) -> MirroredJournal:
+def mirrored(env: FakeEnvironment, local: UnverifiedJournal, remote: UnverifiedJournal) -> MirroredJournal:
     return MirroredJournal(local, remote, env.context)
 
 
@@ -62,7 +62,7 @@ def test_the_retry_delay_doubles_up_to_two_minutes(env: FakeEnvironment, mirrore
 
 
 def test_saves_a_local_copy_of_a_plan_from_the_store(
-    mirrored: MirroredJournal, local: StoreJournal, remote: StoreJournal
+    mirrored: MirroredJournal, local: UnverifiedJournal, remote: UnverifiedJournal
 ) -> None:
     remote.create(PLAN)
 
@@ -79,7 +79,7 @@ def test_returns_local_entries_with_a_warning_during_an_outage(env: FakeEnvironm
 
 
 def test_lists_both_local_and_remote_recoveries(
-    mirrored: MirroredJournal, local: StoreJournal, remote: StoreJournal
+    mirrored: MirroredJournal, local: UnverifiedJournal, remote: UnverifiedJournal
 ) -> None:
     local.create(make_empty_plan("local"))
     remote.create(make_empty_plan("remote"))
@@ -125,7 +125,7 @@ def test_saves_the_report_locally_with_a_warning_during_an_outage(
 
 
 def test_reports_who_wrote_a_conflicting_entry(
-    mirrored: MirroredJournal, local: StoreJournal, remote: StoreJournal
+    mirrored: MirroredJournal, local: UnverifiedJournal, remote: UnverifiedJournal
 ) -> None:
     local.append(entry(1))
     remote.append(entry(1, by="bob"))
@@ -134,16 +134,16 @@ def test_reports_who_wrote_a_conflicting_entry(
         mirrored.entries(ID)
 
 
-def test_reads_a_journal_only_up_to_the_entry_limit(env: FakeEnvironment, remote: StoreJournal) -> None:
+def test_reads_a_journal_only_up_to_the_entry_limit(env: FakeEnvironment, remote: UnverifiedJournal) -> None:
     remote.append(entry(1))
     remote.append(entry(2))
 
-    assert len(StoreJournal(env.archive, max_entries=2).entries(ID)) == 2
+    assert len(UnverifiedJournal(env.archive, max_entries=2).entries(ID)) == 2
     with pytest.raises(JournalDamaged, match="too many entries"):
-        StoreJournal(env.archive, max_entries=1).entries(ID)
+        UnverifiedJournal(env.archive, max_entries=1).entries(ID)
 
 
-def test_downloads_each_entry_only_once(env: FakeEnvironment, remote: StoreJournal) -> None:
+def test_downloads_each_entry_only_once(env: FakeEnvironment, remote: UnverifiedJournal) -> None:
     remote.append(entry(1))
     remote.entries(ID)
     env.store.calls.clear()
@@ -153,7 +153,7 @@ def test_downloads_each_entry_only_once(env: FakeEnvironment, remote: StoreJourn
 
 
 @pytest.mark.parametrize(("recovery_id", "name"), [("x" * 200, "report.md"), (ID, "x" * 200)], ids=["ID", "report"])
-def test_truncates_a_long_invalid_name_in_the_error(remote: StoreJournal, recovery_id: str, name: str) -> None:
+def test_truncates_a_long_invalid_name_in_the_error(remote: UnverifiedJournal, recovery_id: str, name: str) -> None:
     with pytest.raises(UsageError) as raised:
         remote.put_report(recovery_id, name, b"report")
 
@@ -162,7 +162,7 @@ def test_truncates_a_long_invalid_name_in_the_error(remote: StoreJournal, recove
 
 @pytest.mark.parametrize(("number", "description"), [(0, "the plan"), (1, "journal entry 1")])
 def test_reports_which_record_is_unsigned(
-    env: FakeEnvironment, remote: StoreJournal, tmp_path: Path, number: int, description: str
+    env: FakeEnvironment, remote: UnverifiedJournal, tmp_path: Path, number: int, description: str
 ) -> None:
     remote.create(PLAN)
     remote.append(entry(1))
@@ -177,7 +177,7 @@ def test_reports_which_record_is_unsigned(
         remote.require_trusted(ID, [number])
 
 
-def test_logs_a_failed_step_with_its_node_duration_and_reason(env: FakeEnvironment, remote: StoreJournal) -> None:
+def test_logs_a_failed_step_with_its_node_duration_and_reason(env: FakeEnvironment, remote: UnverifiedJournal) -> None:
     recorder = JournalRecorder(PLAN, remote, env.context, by="alice")
     step = FenceWriters(id="02-fence-writers-cp1", phase=2, node="cp1")
 
@@ -191,7 +191,7 @@ def test_logs_a_failed_step_with_its_node_duration_and_reason(env: FakeEnvironme
     assert event.fields["duration_seconds"] == failure.seconds == 1.235
 
 
-def test_the_error_for_an_unknown_recovery_lists_the_known_recoveries(remote: StoreJournal) -> None:
+def test_the_error_for_an_unknown_recovery_lists_the_known_recoveries(remote: UnverifiedJournal) -> None:
     remote.create(PLAN)
 
     with pytest.raises(RecoveryError, match=f"known recoveries: {ID}"):

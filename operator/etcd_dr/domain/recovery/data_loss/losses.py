@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
-from pydantic import BaseModel, ConfigDict
-
 from etcd_dr.domain.clock_skew import describe_future_time, is_in_future
 from etcd_dr.domain.cluster import quorum_size
+from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, RevisionRegression
 from etcd_dr.domain.recovery.data_loss.later_writes import LaterWrites
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -17,10 +16,8 @@ _MTIME_RESOLUTION = timedelta(seconds=1)
 """The resolution of file modification times. Both `stat` (%Y) and Talos (FileInfo.modified) report seconds."""
 
 
-class RecoveryRecord(BaseModel):
-    """Base class for stored recovery records. Unknown fields are ignored, because a newer release may add fields."""
-
-    model_config = ConfigDict(frozen=True, extra="ignore", validate_by_name=True, serialize_by_alias=True)
+class RecoveryRecord(StoredRecord):
+    """Base class for stored recovery records."""
 
 
 class Loss(RecoveryRecord):

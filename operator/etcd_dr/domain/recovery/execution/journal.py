@@ -15,6 +15,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
@@ -22,9 +23,11 @@ from typing import Any, Literal, TypeVar
 
 from pydantic import AwareDatetime, BaseModel, Field, ValidationError
 
+from etcd_dr.domain.clients.impact import ClientImpact
 from etcd_dr.domain.records import canonical_json, invalid_record, parse_versioned
 from etcd_dr.domain.recovery.data_loss.losses import RecoveryRecord
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.errors import JournalDamaged, ManifestInvalid, ManifestVersionUnknown
 from etcd_dr.hints import ShellCommand, hint
 
@@ -33,6 +36,12 @@ MAX_ENTRY_BYTES = 32 << 20
 MAX_LOCK_BYTES = 64 << 10
 STALE_FACT = "is_stale"
 """Marks an `INTENT` entry that only invalidates a step's result. The step runs again later."""
+NAMELESS_DIGEST_FACT = "plan_digest_without_names"
+"""The digest of the plan as a store has it if the names are withheld. It is recorded if it differs from the plan's."""
+_NAMING_FACTS: Mapping[str, type[WorkloadImpact | ClientImpact]] = {
+    "workloads": WorkloadImpact,
+    "clients": ClientImpact,
+}
 _FORMAT_VERSION = 1
 _RECOVERY_ID = re.compile(r"[0-9A-Za-z][0-9A-Za-z_-]{0,79}", re.ASCII)
 _ENTRY_NAME = re.compile(r"(\d{6})\.json", re.ASCII)
@@ -72,6 +81,16 @@ class JournalEntry(RecoveryRecord):
     seconds: float | None = None
     facts: StepFacts = Field(default_factory=dict)
     """The results of the step, such as digests, IDs and the names of directories that were moved aside."""
+
+    def without_names(self) -> JournalEntry:
+        """Return the entry without the names of Kubernetes objects and other clients' keys, like `Plan.without_names`."""
+        facts = dict(self.facts)
+        if NAMELESS_DIGEST_FACT in facts:
+            facts["plan_digest"] = facts[NAMELESS_DIGEST_FACT]
+        for name, kind in _NAMING_FACTS.items():
+            with suppress(KeyError, ValidationError):  # Other steps have facts with the same names.
+                facts[name] = kind.model_validate_json(str(facts[name])).without_names().model_dump_json()
+        return self.replace(facts=facts)
 
 
 class RecoveryState(StrEnum):
@@ -232,8 +251,11 @@ def validate_entries(entries: Iterable[JournalEntry], *, recovery_id: str, subje
 
 
 def common_prefix_length(first: Sequence[JournalEntry], second: Sequence[JournalEntry]) -> int:
-    pairs = zip(first, second, strict=False)
-    return next((index for index, (left, right) in enumerate(pairs) if left != right), min(len(first), len(second)))
+    """Return the number of leading entries that two journals have in common, even if only one of them has names."""
+    for index, (left, right) in enumerate(zip(first, second, strict=False)):
+        if left != right and left.without_names() != right.without_names():
+            return index
+    return min(len(first), len(second))
 
 
 def journal_damaged_error(message: str, *, subject: str) -> JournalDamaged:

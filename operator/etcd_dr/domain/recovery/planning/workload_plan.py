@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterable, Sequence
 from typing import Any
 
@@ -13,9 +12,10 @@ from etcd_dr.domain.nodes.node_objects import MachineName
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.data_loss.discarded_writes import DiscardedWrites
 from etcd_dr.domain.recovery.execution.journal import MAX_PLAN_BYTES
-from etcd_dr.domain.recovery.plan import Plan, api_server_nodes
+from etcd_dr.domain.recovery.plan import Plan, api_server_nodes, restore_namespace_command
 from etcd_dr.domain.recovery.steps import ComparedMember, Preflight, ProtectWorkloads, StopEtcd
 from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
+from etcd_dr.domain.text import format_count
 from etcd_dr.domain.workloads.impact import DATA_DESTRUCTION_CHECK, AffectedObject, EffectCode, WorkloadImpact
 from etcd_dr.domain.workloads.summary import format_objects
 from etcd_dr.errors import CheckFailed, RecoveryError
@@ -113,7 +113,7 @@ def partial_restore_hint(plan: Plan, discarded: DiscardedWrites) -> str:
         return ""
     return hint(
         "you can restore individual namespaces without rolling back the rest of the cluster:",
-        ShellCommand(f"etcd-dr objects restore -n {shlex.quote(namespace)} --before-deletion"),
+        restore_namespace_command(namespace),
     )
 
 
@@ -140,12 +140,17 @@ def require_no_destruction(plan: Plan) -> None:
 def require_confirmed_impact(plan: Plan, actual: WorkloadImpact) -> None:
     """Raise an error if the restore would now be more harmful than the confirmed plan has stated."""
     confirmed = plan.workloads or WorkloadImpact()
-    _raise_if_any([affected for affected in actual.destroyed if affected not in confirmed.destroyed], plan)
-    if actual.notes and (missing := _subjects(confirmed.edits) - _subjects(actual.edits)):
+    if actual.destroyed_digest != confirmed.destroyed_digest:
+        _raise_if_any([affected for affected in actual.destroyed if affected not in confirmed.destroyed], plan)
+    missing = _subjects(confirmed.edits) - _subjects(actual.edits)
+    count = len(missing) if confirmed.withheld is None else confirmed.withheld.edits - len(actual.edits)
+    if actual.notes and count > 0:
         edits = [edit for edit in confirmed.edits if _subjects([edit]) <= missing]
+        # The message is stored in the journal, so only the next step has the names.
         raise RecoveryError(
-            f"cannot make the confirmed changes to {format_objects(edits)}: {actual.notes[0]}",
-            next_step="No data was replaced. If the cause persists, abort the recovery and start again.",
+            f"cannot make the confirmed changes to {format_count(count, 'object')}: {actual.notes[0]}",
+            next_step=f"No data was replaced. The changes concern {format_objects(edits, count=count)}. If the cause "
+            "persists, abort the recovery and start again.",
         )
 
 
@@ -172,9 +177,10 @@ def _subjects(objects: Iterable[AffectedObject]) -> set[tuple[str, ...]]:
 def _raise_if_any(destroyed: Sequence[AffectedObject], plan: Plan) -> None:
     if destroyed and DATA_DESTRUCTION_CHECK not in plan.ignored_checks:
         raise CheckFailed(
-            f"after the restore, Kubernetes would delete {format_objects(destroyed)}, including any data outside etcd",
+            f"after the restore, Kubernetes would delete {format_count(len(destroyed), 'object')}, including any data "
+            "outside etcd",
             subject=f"check {DATA_DESTRUCTION_CHECK}",
-            next_step="Choose a restore point from before the deletion began. To accept the deletion, start again "
-            f"with --ignore-check {DATA_DESTRUCTION_CHECK}.",
+            next_step=f"To keep {format_objects(destroyed)}, choose a restore point from before the deletion began. To "
+            f"accept the deletion, start again with --ignore-check {DATA_DESTRUCTION_CHECK}.",
             context={"checks": DATA_DESTRUCTION_CHECK},
         )

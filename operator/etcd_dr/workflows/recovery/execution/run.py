@@ -13,13 +13,14 @@ If a run is interrupted, its journal and lock remain in the store, so another ma
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.execution.journal import (
+    NAMELESS_DIGEST_FACT,
     EntryKind,
     JournalEntry,
     JournalProgress,
@@ -362,6 +363,8 @@ class _RecoveryRun:
                 raise Cancelled(error.message, subject=subject, next_step=_NEW_PLAN_HINT) from error
             raise
         facts = {"plan_digest": str(plan.digest), **self.origin_facts()}
+        if (nameless := plan.without_names()) != plan:
+            facts[NAMELESS_DIGEST_FACT] = str(nameless.digest)
         self.execution.recorder.write(EntryKind.BEGUN, detail=plan.chosen.summary, facts=facts)
 
     def block_scheduling(self) -> bool:
@@ -388,7 +391,7 @@ class _RecoveryRun:
         start_entry = next((entry for entry in self.execution.recorder.entries if entry.kind is EntryKind.BEGUN), None)
         confirmed = start_entry.facts.get("plan_digest") if start_entry is not None else None
         plan = self.execution.plan
-        if confirmed != str(plan.digest):
+        if confirmed != str(plan.digest) and confirmed != str(plan.without_names().digest):
             raise JournalDamaged(
                 f"the plan's digest is {plan.digest}, but the confirmed digest is {confirmed}",
                 subject=f"recovery {plan.recovery_id}",
@@ -459,10 +462,19 @@ class _RecoveryRun:
         execution = self.execution
         journal = self.execution.ports.journal
         report = compose_report(execution.plan, execution.recorder.entries)
-        journal.put_report(execution.recovery_id, "report.json", report.model_dump_json(indent=2).encode())
+        entries = [entry.without_names() for entry in execution.recorder.entries]
+        nameless = compose_report(execution.plan.without_names(), entries)
         complete = partial(execution.ports.complete_report_command, execution.plan)
-        markdown = report_markdown(report, complete if report.state == RecoveryState.FINISHED else str)
-        journal.put_report(execution.recovery_id, "report.md", markdown.encode())
+        formats: dict[str, Callable[[RecoveryReport], str]] = {
+            "report.json": lambda report: report.model_dump_json(indent=2),
+            "report.md": lambda report: report_markdown(
+                report, complete if report.state == RecoveryState.FINISHED else str
+            ),
+        }
+        for name, render in formats.items():
+            journal.put_report(
+                execution.recovery_id, name, render(report).encode(), without_names=render(nameless).encode()
+            )
         # Delete the unencrypted working databases. Safety copies are kept.
         for name in ("built",) if self._must_keep_source() else ("source", "built"):
             execution.workspace.discard(execution.workspace.directory / name)

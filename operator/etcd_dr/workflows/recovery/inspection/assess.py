@@ -43,7 +43,8 @@ from etcd_dr.domain.recovery.inspection.regressions import is_store_ahead, is_un
 from etcd_dr.domain.recovery.inspection.store_ownership import observed_members
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.past_failures import PastRecovery, find_member_faults, with_recorded_damage
-from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.signatures import SignatureStatus
+from etcd_dr.domain.snapshots.catalog import Catalog, saved_cluster_ids
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import EtcdDrError, Failure, StoreError
@@ -241,7 +242,7 @@ def assess_cluster(
         catalog = replace(catalog, value=with_recorded_damage(trusted, past_recoveries, store_urls=archive.root_urls))
     inspected_nodes = reader.complete_inspections(inspected_nodes, catalog.value)
 
-    known_ids = marker.value or ()
+    known_ids = _with_signed_ids(marker.value or (), catalog.value)
     stored = catalog.value.snapshots if catalog.value else ()
     view = ClusterView.of(observation, expected_cluster_ids=known_ids)
     must_observe_again = is_store_ahead(view, stored, log.value, now=clock.now()) or is_unresponsive_member_ahead(
@@ -320,8 +321,14 @@ def _start_query(
 
 def _read_registered_cluster_ids(archive: Archive) -> tuple[int, ...]:
     marker = read_combined_marker(archive)
-    ids = [parse_etcd_id(text) for text in (marker.etcd_cluster_ids if marker else ())]
+    ids = [parse_etcd_id(text) for text in (marker.trusted_ids if marker else ())]
     return tuple(value for value in ids if value is not None)
+
+
+def _with_signed_ids(registered: tuple[int, ...], catalog: Catalog | None) -> tuple[int, ...]:
+    """Add the IDs of the signed snapshots, so that an outdated or forged marker cannot exclude those snapshots."""
+    signed = [s for s in (catalog.trusted if catalog else ()) if s.signature.status is SignatureStatus.SIGNED]
+    return tuple(dict.fromkeys([*registered, *filter(None, map(parse_etcd_id, saved_cluster_ids(signed)))]))
 
 
 def _unfinished_recovery_hint(archive: Archive) -> str:

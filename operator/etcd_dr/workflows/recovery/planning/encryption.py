@@ -26,8 +26,8 @@ def inherit_encryption(
     configured: EncryptionSection, plan: Plan, archive: Archive, tools: RecoveryToolset
 ) -> EncryptionSection:
     """Derive the settings from the private keys, and from the plan's snapshot or else the newest verified snapshot."""
-    catalog = read_catalog(archive)
-    restored = (snapshot for snapshot in catalog.all_snapshots if str(snapshot.id) == plan.facts.snapshot_id)
+    catalog = read_catalog(archive).with_trusted(plan.trusted_unsigned)
+    restored = (snapshot for snapshot in catalog.trusted if str(snapshot.id) == plan.facts.snapshot_id)
     return derive_encryption(configured, tools.available_keys, catalog, next(restored, catalog.newest_verified))
 
 

@@ -30,12 +30,11 @@ from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.environment import find_login_problem, format_other_users
-from etcd_dr.domain.records import parse_record
 from etcd_dr.domain.recovery.candidate import LogRestorePoint
 from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.recovery.planning.past_failures import DataFault
 from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, FetchSurvivor, PlaceData, PlanStep, SetDataAside
-from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, Manifest
+from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_timestamp
@@ -273,8 +272,18 @@ def read_source_manifest(step: FetchSnapshot, execution: RecoveryExecution) -> M
 def _read_planned_manifest(step: FetchSnapshot, execution: RecoveryExecution, archive: Archive) -> Manifest:
     store = archive.store
     key = archive.layout.manifest(SnapshotId.parse(step.snapshot_id))
-    manifest = parse_record(Manifest, store.get(key, limit_bytes=MAX_MANIFEST_BYTES), subject=store.url(key))
-    planned = execution.plan.source.plain_digest if execution.plan.source is not None else None
+    loaded = archive.read(Manifest, key)
+    manifest = loaded.unverified
+    source = execution.plan.source
+    # A later manifest or an attestation can also make this manifest trusted, which only the catalog shows.
+    is_signed = source is not None and bool(source.signed_by)
+    if is_signed and loaded.record is None and not _is_in_trusted_catalog(manifest, archive):
+        raise SnapshotDamaged(
+            f"the snapshot manifest is no longer trusted: {loaded.signature.summary}",
+            subject=store.url(key),
+            next_step="The manifest in the store changed after the plan was created, so a new plan is required.",
+        )
+    planned = source.plain_digest if source is not None else None
     if planned is not None and planned != str(manifest.plain_digest):
         raise SnapshotDamaged(
             f"the snapshot manifest specifies digest {manifest.plain_digest}, but the plan expects {planned}",
@@ -282,6 +291,11 @@ def _read_planned_manifest(step: FetchSnapshot, execution: RecoveryExecution, ar
             next_step="The manifest in the store changed after the plan was created, so a new plan is required.",
         )
     return manifest
+
+
+def _is_in_trusted_catalog(manifest: Manifest, archive: Archive) -> bool:
+    trusted = read_catalog(archive, with_verifications=False, with_hidden=False).trusted
+    return any(snapshot.summary.id == manifest.id and snapshot.manifest == manifest for snapshot in trusted)
 
 
 def fetch_survivor(step: FetchSurvivor, execution: RecoveryExecution) -> StepFacts:
