@@ -432,6 +432,9 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "report.real_loss_revisions": (
             "the number of discarded revisions, or null if it is unknown; never a lower bound"
         ),
+        "report.safety_copies": (
+            "the path of each node's old data on the machine that ran the recovery; `warnings` explains a missing copy"
+        ),
         "report.safety_snapshot": (
             "the `snapshot_id` and `revision` of the snapshot that contains the discarded writes; empty if none was "
             "taken"

@@ -42,6 +42,8 @@ Reassess = Callable[[RecoveryChoice], PlanningResult]
 MAX_LINES = 50
 MAX_NEXT_STEP_LINES = 10
 _WAIT_NOTICE = re.compile(r"^still waiting.*\n", re.MULTILINE)
+_SAFETY_COPIES = re.compile(r"^(?:Copying the old data of |Unencrypted copies of |  rm -r -- ).*\n?", re.MULTILINE)
+_MAX_SAFETY_COPY_LINES = 4
 
 WITH_METHOD_LIST = 56
 """The line limit if the user also chooses among several methods."""
@@ -50,6 +52,8 @@ WITH_METHOD_LIST = 56
 def assert_concise(output: str, *, max_lines: int = MAX_LINES) -> None:
     """Assert that the output of a complete recovery is short and has no repetition. Lines must not be wrapped."""
     text = _WAIT_NOTICE.sub("", screen_text(output))  # The number of these lines depends on the machine's speed.
+    text, copy_lines = _SAFETY_COPIES.subn("", text)  # They follow the result, when the outage is over.
+    assert copy_lines <= _MAX_SAFETY_COPY_LINES, output
     next_steps = text.partition("Remaining manual steps")[2]
     assert repeated_statements(text) == [], text
     assert len(text.splitlines()) <= max_lines, text

@@ -45,6 +45,7 @@ class RecoveryNode:
         self.stage_data = partial(node.stage_data, **recovery)
         self.read_staged_bytes = partial(node.read_staged_bytes, **recovery)
         self.discard_staged = partial(node.discard_staged, **recovery)
+        self.export_old_data = partial(node.export_old_data, **recovery)
         self.place_data = partial(node.place_data, **recovery)
         self.replace_file = partial(node.replace_file, **recovery)
         self.restore_launch_settings = partial(node.restore_launch_settings, **recovery)

@@ -17,6 +17,7 @@ import sys
 import tarfile
 import tempfile
 import time
+import zlib
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -50,6 +51,16 @@ from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster
 @pytest.fixture
 def node(machine: Machine) -> RecoveryNode:
     return machine.node
+
+
+def etcd_files_in(archive: bytes) -> dict[str, tuple[int, int, int, int]]:
+    """Return the owner, group, mode and checksum of each database, snapshot and WAL file in a tar archive."""
+    with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
+        return {
+            entry.name: (entry.uid, entry.gid, entry.mode, zlib.crc32(tar.extractfile(entry).read()))
+            for entry in tar
+            if entry.name.endswith(("/db", ".snap", ".wal"))
+        }
 
 
 class ProcessContract:
@@ -179,6 +190,24 @@ class DataContract:
             assert exported is not None
             assert exported.read() == database.getvalue() == machine.database()
             assert any(name.endswith(".wal") for name in tar.getnames())
+
+    def test_exports_the_old_data_under_its_original_paths(self, machine: Machine, node: RecoveryNode) -> None:
+        node.stop_etcd()
+        built = machine.build_data_directory()
+        before = io.BytesIO()
+        after = io.BytesIO()
+        node.export_data(before.write)
+        with pytest.raises(NodeFault):
+            node.export_old_data(after.write)
+        node.set_data_aside()
+        node.place_data(built)
+
+        node.export_old_data(after.write)
+
+        old_files = etcd_files_in(after.getvalue())
+        assert old_files == etcd_files_in(before.getvalue())
+        assert any(name.endswith("/member/snap/db") for name in old_files)
+        assert any(name.endswith(".wal") for name in old_files)
 
     def test_reads_the_records_and_the_wal_position_of_intact_data(self, machine: Machine, node: RecoveryNode) -> None:
         """The WAL always reaches the database's applied index, which is how a truncated WAL is recognized."""

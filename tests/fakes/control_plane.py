@@ -252,19 +252,26 @@ class FakeNode:
         self._call("restore_launch_settings", deadline, restore)
 
     def export_data(self, write: Write, *, deadline: float) -> None:
-        def export() -> None:
-            data = self._existing()
-            directory = self._directory().lstrip("/")
-            files = data.files or {"member/snap/db": data.database, "member/wal/0.wal": b"wal"}
-            buffer = io.BytesIO()
-            with tarfile.open(fileobj=buffer, mode="w") as archive:
-                for name, body in sorted(files.items()):
-                    entry = tarfile.TarInfo(f"{directory}/{name}")
-                    entry.size = len(body)
-                    archive.addfile(entry, io.BytesIO(body))
-            write(buffer.getvalue())
+        self._call("export_data", deadline, lambda: write(self._archive(self._existing())))
 
-        self._call("export_data", deadline, export)
+    def export_old_data(self, write: Write, *, recovery_id: str, deadline: float) -> None:
+        def export() -> None:
+            if recovery_id not in self.aside:
+                raise NodeFault("the node has no old data from this recovery", subject=self._name)
+            write(self._archive(self.aside[recovery_id]))
+
+        self._call("export_old_data", deadline, export)
+
+    def _archive(self, data: FakeData) -> bytes:
+        directory = self._directory().lstrip("/")
+        files = data.files or {"member/snap/db": data.database, "member/wal/0.wal": b"wal"}
+        buffer = io.BytesIO()
+        with tarfile.open(fileobj=buffer, mode="w") as archive:
+            for name, body in sorted(files.items()):
+                entry = tarfile.TarInfo(f"{directory}/{name}")
+                entry.size = len(body)
+                archive.addfile(entry, io.BytesIO(body))
+        return buffer.getvalue()
 
     def read_database(self, write: Write, *, deadline: float) -> None:
         def read() -> None:

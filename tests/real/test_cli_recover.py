@@ -6,6 +6,8 @@ import json
 import os
 import re
 import signal
+import subprocess
+import tarfile
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
@@ -14,8 +16,10 @@ from typing import Any
 import pytest
 
 from builders.repetition import repeated_statements
+from etcd_dr.adapters.nodes.node import ShellNode
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.execution.journal import RecoveryLock
+from etcd_dr.ports.control_plane import Write
 from real.etcd_command_line import poll_health
 from real.local_nodes import LocalNodes, TerminalSession
 from real.peers.local_cluster import LocalCluster, find_etcd_binaries
@@ -234,6 +238,45 @@ def test_plan_file_runs_without_prompts_and_the_json_output_matches_the_manual(n
             )
             == []
         )
+
+
+def test_script_can_archive_the_safety_copies(nodes: LocalNodes, tmp_path: Path) -> None:
+    nodes.stop("m3")
+    data_dir = nodes.cluster.member("m3").data_dir
+    old_database = (data_dir / "member" / "snap" / "db").read_bytes()
+    nodes.wipe("m1", "m2")
+
+    _, run = nodes.recover()
+
+    copies = run["report"]["safety_copies"]
+    [saved_report] = tmp_path.glob("state/prod/recoveries/*/report.json")
+    assert list(copies) == ["m3"]
+    assert json.loads(saved_report.read_text())["safety_copies"] == copies
+    assert nodes.cli("recover", "resume", "-o", "json").document["report"]["safety_copies"] == copies
+    subprocess.run(["tar", "-xf", copies["m3"], "-C", tmp_path / "state"], check=True)
+    assert Path(f"{tmp_path}/state{data_dir}/member/snap/db").read_bytes() == old_database
+
+    Path(copies["m3"]).unlink()
+    assert nodes.cli("recover", "resume", run["recovery_id"]).status == 0
+    assert tarfile.is_tarfile(copies["m3"])
+
+
+def test_interrupted_copy_does_not_fail_the_recovery(nodes: LocalNodes, monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(node: ShellNode, write: Write, **options: Any) -> None:
+        signal.raise_signal(signal.SIGINT)
+        export_old_data(node, write, **options)
+
+    export_old_data = ShellNode.export_old_data
+    monkeypatch.setattr(ShellNode, "export_old_data", interrupt)
+    nodes.wipe("m1", "m2")
+
+    result = nodes.cli("recover", "run", "--plan", nodes.plan(), "--yes", "--quiet", "-o", "json")
+
+    assert result.status == 0
+    assert result.document["state"] == "finished"
+    assert result.document["report"]["safety_copies"] == {}
+    assert "m3 was not copied" in result.document["warnings"][-1]
+    assert "m3 was not copied" in result.err
 
 
 def _without_variable_fields(document: dict[str, Any]) -> dict[str, Any]:

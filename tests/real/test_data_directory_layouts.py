@@ -103,6 +103,33 @@ def _write_interrupted_start(directory: Path, content: Content | None, wal: byte
         log.write_bytes(wal.ljust(8192, b"\0"))
 
 
+@pytest.mark.parametrize("wal_path", ["etcd data/member/wal", "etcd data/wal", "wal"])
+def test_old_data_is_exported_with_its_original_paths(
+    shell: RemoteShell, tmp_path: Path, restored_dir: Path, wal_path: str
+) -> None:
+    wal_dir = tmp_path / wal_path
+    data_dir = _write_data_dir(tmp_path / "etcd data", wal=wal_dir)
+    (wal_dir / "1.tmp").write_text("preallocated")
+    directory = shell.directory(data_dir, wal_dir)
+    directory.set_aside()
+    directory.staging().place(restored_dir)
+    archive = BytesIO()
+
+    directory.export_old_data(archive.write)
+
+    with tarfile.open(fileobj=BytesIO(archive.getvalue())) as tar:
+        contents = {Path("/", entry.name): tar.extractfile(entry).read() for entry in tar if entry.isfile()}
+    assert contents == {data_dir / DB: b"old", wal_dir / "0.wal": b"old"}
+
+
+def test_export_fails_if_an_old_file_does_not_have_its_listed_size(data_dir: Path) -> None:
+    directory = RemoteShell("sh").directory(_write_data_dir(data_dir))
+    old_database = Path(directory.set_aside(), DB)
+
+    with pytest.raises(NodeFault, match="received 0 of the 3 bytes"):
+        directory.export_old_data(lambda _: old_database.write_text(""))
+
+
 def test_data_is_set_aside_replaced_and_reverted(shell: RemoteShell, data_dir: Path, restored_dir: Path) -> None:
     """These steps need only a shell, coreutils and tar."""
     directory = shell.directory(_write_data_dir(data_dir))

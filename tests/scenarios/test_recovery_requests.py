@@ -83,6 +83,21 @@ def test_runs_the_plan_after_its_digest_is_approved(
     assert event_reasons(api) == ["Assessing", "AwaitingApproval", "Running", *step_events, "Completed"]
 
 
+def test_copies_the_old_data_to_the_state_volume(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    recovery.keep_old_data()
+    recovery.control_plane.node("cp2").deny("export_old_data")
+    create_request(api, way="restore")
+    driver.reconcile()
+
+    approve_and_reconcile(api, driver)
+
+    driver.assert_phase(RequestPhase.COMPLETED)
+    assert sorted(path.name for path in recovery.directory.glob("volume/**/copies/*")) == ["cp1.tar", "cp3.tar"]
+    assert ["cp2" in warning for warning in driver.details.report.warnings] == [True]
+
+
 def test_failed_check_blocks_the_request_before_the_approval(
     recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
 ) -> None:

@@ -84,6 +84,7 @@ from etcd_dr.workflows.recovery.execution.run import (
     run_plan,
     unblock_scheduling,
 )
+from etcd_dr.workflows.recovery.execution.safety_copies import copy_old_data
 from etcd_dr.workflows.recovery.planning.choice import RecoveryPlanOptions, parse_plan_choice
 from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.session import RecoverySession, require_tls_verification
@@ -459,8 +460,10 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
             raise _FinalCheckInterrupted
 
         if journal_plan is None:
-            return run_plan(plan, ports, by=self._owner, read_facts=facts_now, on_entry=on_entry)
-        return resume_recovery(recovery_id, ports, by=self._owner, read_facts=facts_now, on_entry=on_entry)
+            outcome = run_plan(plan, ports, by=self._owner, read_facts=facts_now, on_entry=on_entry)
+        else:
+            outcome = resume_recovery(recovery_id, ports, by=self._owner, read_facts=facts_now, on_entry=on_entry)
+        return copy_old_data(outcome)
 
     def _running_status(self) -> RequestStatus:
         status = recovery_status(RequestPhase.RUNNING, self._details)

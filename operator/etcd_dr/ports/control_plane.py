@@ -162,6 +162,12 @@ class Node(InspectableNode, ComparableNode, Protocol):
         Paths are relative to the root directory, so extracting the archive at / restores every file.
         """
 
+    def export_old_data(self, write: Write, *, recovery_id: str, deadline: float) -> None:
+        """Stream the data that `set_data_aside` has moved to `write` as a tar archive. etcd may be running.
+
+        The files have their original paths, as in `export_data`. Raises NodeFault if there is no such data.
+        """
+
     def read_database(self, write: Write, *, deadline: float) -> None:
         """Stream the raw `member/snap/db` file to `write`, without a checksum trailer.
 

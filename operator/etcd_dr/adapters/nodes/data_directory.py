@@ -17,6 +17,7 @@ from datetime import UTC, datetime
 
 from etcd_dr.adapters.nodes import scripts
 from etcd_dr.adapters.nodes.member_files import ShellMemberFiles
+from etcd_dr.adapters.nodes.old_data import parse_listing, write_archive
 from etcd_dr.adapters.nodes.scripts import EXIT_NOT_FOUND
 from etcd_dr.adapters.nodes.shell import NodeSession
 from etcd_dr.adapters.nodes.staging import StagingArea
@@ -328,6 +329,11 @@ class DataDirectory:
         """Stream a tar archive of the data and WAL directories, with paths relative to the file system root."""
         if self._run(scripts.EXPORT, write=write).status == scripts.EXIT_NOT_FOUND:
             raise self._missing_path_error(self._data_dir)
+
+    def export_old_data(self, write: Write) -> None:
+        """Stream a tar archive of the data that was moved aside, in the layout of `export`."""
+        listing = self._run(scripts.LIST_OLD_DATA, self._session.recovery_id).output
+        write_archive(parse_listing(listing, self._session), self._session, write)
 
     def read_database(self, write: Write) -> None:
         """Stream the database file, then verify its digest against the file on the node.

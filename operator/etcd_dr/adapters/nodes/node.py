@@ -228,6 +228,9 @@ class ShellNode(Generic[ServiceT]):
     def export_data(self, write: Write, *, deadline: float) -> None:
         self._open_for_transfer(deadline).export(write)
 
+    def export_old_data(self, write: Write, *, recovery_id: str, deadline: float) -> None:
+        self._open_for_transfer(deadline, recovery_id).export_old_data(write)
+
     def read_database(self, write: Write, *, deadline: float) -> None:
         self._open_for_transfer(deadline).read_database(write)
 

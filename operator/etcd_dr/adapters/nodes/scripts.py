@@ -371,6 +371,26 @@ IFS='
 tar -c -f - --no-recursion -- $names
 """
 
+# Lists the directories that SET_ASIDE has moved, without the files that EXPORT skips. Each one starts with the lines
+# `from PATH` and `to ORIGINAL_PATH`. Its entries follow as `MODE_IN_HEX UID GID MTIME SIZE ./RELATIVE_PATH`.
+LIST_OLD_DATA = (
+    _DATA_PREAMBLE
+    + """\
+list() {
+  if [ ! -d "$1" ]; then return 0; fi
+  printf 'from %s\\nto %s\\n' "$1" "$2"
+  cd -- "$1"
+  names=$(find . -path '*/[01].tmp' -prune -o -print)
+  stat -L -c '%f %u %g %Y %s %n' -- $names
+}
+set -f
+IFS='
+'
+list "$aside" "$member"
+if [ -n "$w" ]; then list "$w_aside" "$w"; fi
+"""
+)
+
 READ_FILE = f"""\
 if [ ! -e "$1" ]; then exit {EXIT_NOT_FOUND}; fi
 cat -- "$1"

@@ -199,6 +199,12 @@ class PodNode(FetchingPod["PodService"]):
             raise NodeFault(f"{data.directory} has no data to copy", subject=self.name, next_step=next_step)
         super().export_data(write, deadline=deadline)
 
+    def export_old_data(self, write: Write, *, recovery_id: str, deadline: float) -> None:
+        """Raises NodeFault at once if a utility pod cannot mount the PVC next to the running member."""
+        if problem := self._open_service(deadline).mount_problem:
+            raise NodeFault(problem, subject=self.name)
+        super().export_old_data(write, recovery_id=recovery_id, deadline=deadline)
+
     def stop_if_failing(self, *, deadline: float) -> None:
         """If etcd is not running, replace its pod with a pod that is blocked by a scheduling gate.
 

@@ -81,6 +81,7 @@ from etcd_dr.workflows.recovery.execution.run import (
     release_orphaned_lock,
     resume_recovery,
 )
+from etcd_dr.workflows.recovery.execution.safety_copies import copy_old_data
 from etcd_dr.workflows.recovery.planning.choice import RecoveryPlanOptions, parse_plan_choice, parse_statements
 from etcd_dr.workflows.recovery.planning.overview import IDENTITY_FLAG
 from etcd_dr.workflows.recovery.restore import restore_cluster, run_saved_plan
@@ -368,7 +369,8 @@ def resume(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
 
     You can resume from another machine, because the store has a copy of the journal. If another process still holds the
     recovery lock, make sure that the process has stopped, and then specify --force-unlock. If there is no recovery to
-    resume, the command shows the state of the cluster, as `recover status` does.
+    resume, the command shows the state of the cluster, as `recover status` does. If you specify the ID of a finished
+    recovery, it also retries the copies of the old data that were skipped on this machine.
 
     Exit status: 69 if the cluster is down and there is no recovery to resume.
 
@@ -428,7 +430,7 @@ def resume(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
                 on_entry=progress.show,
             )
         if prior_progress.state.is_terminal:
-            return print_past_recovery(invocation, session, outcome)
+            return print_past_recovery(invocation, session, copy_old_data(outcome, is_retry=True))
         print_outcome(invocation, session, outcome, verbose=options.verbose)
         return 0
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from etcd_dr.adapters.local_copies import LocalCopy, find_local_copies
 from etcd_dr.cli.invocation import Invocation
@@ -10,9 +11,11 @@ from etcd_dr.cli.recovery.pages import complete_hints
 from etcd_dr.cli.recovery.result_pages import local_copies_page, outcome_page, past_recovery_page
 from etcd_dr.documents.recovery import CurrentQuorumDocument, RecoveryOutcomeDocument, UnencryptedCopyDocument
 from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
+from etcd_dr.domain.recovery.reporting.report import with_safety_copies
 from etcd_dr.errors import NoUsableMember
 from etcd_dr.wiring.recovery import recoveries_dir
 from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome
+from etcd_dr.workflows.recovery.execution.safety_copies import copy_old_data, nodes_to_copy
 from etcd_dr.workflows.recovery.session import RecoverySession
 
 
@@ -24,6 +27,8 @@ def print_past_recovery(invocation: Invocation, session: RecoverySession, outcom
     current = session.current_state()
     now = session.context.clock.now()
     copies = find_local_copies(recoveries_dir(session.state_dir, session.cluster))
+    own_files = (copy.path for copy in copies if copy.recovery_id == outcome.plan.recovery_id)
+    outcome = replace(outcome, report=with_safety_copies(outcome.report, own_files))
     document = _outcome_document(outcome, copies, current)
     invocation.print_result(
         document,
@@ -43,18 +48,38 @@ def print_outcome(
     is_loss_shown: bool = False,
     verbose: bool,
 ) -> None:
+    """Print the result of a recovery, and copy its old data to this machine.
+
+    Text is printed before the copies are made, so that the user can start on the remaining tasks. A document is printed
+    afterward, because it lists the copies.
+    """
     recoveries = recoveries_dir(session.state_dir, session.cluster)
-    copies = find_local_copies(recoveries)
+    nodes = nodes_to_copy(outcome)
     page = outcome_page(
         outcome,
         report_path=str(recoveries / outcome.plan.recovery_id / "report.md"),
-        copies=copies,
+        copies=() if nodes else find_local_copies(recoveries),
         paste=invocation.hints,
         is_loss_shown=is_loss_shown,
         verbose=verbose,
     )
     invocation.note("")
-    invocation.print_result(_outcome_document(outcome, copies), page)
+    invocation.print_text(page)
+    if nodes:
+        invocation.note(f"Copying the old data of {', '.join(nodes)} to this machine. To skip this, press Ctrl-C.")
+        outcome = _make_safety_copies(invocation, outcome)
+    copies = find_local_copies(recoveries)
+    invocation.print_result(
+        _outcome_document(outcome, copies), local_copies_page(copies if nodes else (), verbose=verbose)
+    )
+
+
+def _make_safety_copies(invocation: Invocation, outcome: RecoveryOutcome) -> RecoveryOutcome:
+    """Copy the old data. A failure is also printed next to a document, because the exit status does not show it."""
+    result = copy_old_data(outcome)
+    for warning in result.warnings[len(outcome.warnings) :]:
+        invocation.warn(invocation.hints.complete(warning))
+    return result
 
 
 def _outcome_document(

@@ -20,6 +20,8 @@ from etcd_dr.domain.recovery.plan import Plan
 
 MARGIN_BYTES = 64 << 20
 """The space that remains free on a node and in the state directory, for logs, the journal and a growing database."""
+_EVICTION_FRACTION = 0.15
+"""By default, the kubelet evicts pods if less than this part of its image file system is free (imagefs.available)."""
 
 
 class Area(Enum):
@@ -152,6 +154,18 @@ def etcd_reserve_bytes(disk: DiskSpace | None, reports: Iterable[NodeReport | No
         return 0
     running = [report for report in reports if report is not None and report.is_running]
     return WAL_BYTES * sum(report.disk is not None and disk.is_same_file_system(report.disk) for report in running)
+
+
+def safety_copy_reserve_bytes(preflight: steps.PreflightStep, disk: DiskSpace | None, *, is_used_by_etcd: bool) -> int:
+    """Return the space that must remain free in the state directory after the old data has been copied to it.
+
+    The copies are optional, so they leave room for another recovery. On etcd's disk, that room also lets the database
+    grow and be defragmented.
+    """
+    reserved_bytes = MARGIN_BYTES + preflight.local_bytes_needed
+    if is_used_by_etcd and disk is not None:
+        reserved_bytes += WAL_BYTES + int(disk.total_bytes * _EVICTION_FRACTION)
+    return reserved_bytes
 
 
 class _Forecast:

@@ -1,6 +1,7 @@
 """Builds a recovery report and formats it as Markdown.
 
-- The report depends only on the plan and the journal, so it can be regenerated on any machine.
+- The report depends only on the plan and the journal, so it can be regenerated on any machine. The safety copies that
+  are made after the recovery are the exception, because they exist on only one machine.
 - It shows the time from plan confirmation to two milestones: etcd passing verification, and Kubernetes running a pod.
   Both durations include interruptions and time spent waiting for the user.
 - A plan may restore quorum without recovering every member, so the report lists the members that still need recovery.
@@ -9,9 +10,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from itertools import groupby
+from pathlib import PurePath
 from typing import Literal
 
 from pydantic import AwareDatetime, Field
@@ -249,6 +251,17 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
             TimelineEntry(at=e.at, kind=e.kind.value, step=e.step, detail=e.detail, seconds=e.seconds) for e in entries
         ),
     )
+
+
+def safety_copy_name(node: str) -> str:
+    return f"{node}.tar"
+
+
+def with_safety_copies(report: RecoveryReport, files: Iterable[PurePath]) -> RecoveryReport:
+    """Add those of a recovery's local files that are copies of its old data."""
+    paths = {file.name: str(file) for file in files}
+    copies = {node: paths[name] for node in report.set_aside if (name := safety_copy_name(node)) in paths}
+    return report.model_copy(update={"safety_copies": report.safety_copies | copies})
 
 
 def _seconds_between(started_at: datetime | None, ended_at: datetime | None) -> float | None:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 from etcd_dr.domain.recovery import steps
@@ -28,7 +28,7 @@ from etcd_dr.domain.recovery.execution.journal import (
     StepFacts,
 )
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.reporting.report import RecoveryReport, compose_report, report_markdown
+from etcd_dr.domain.recovery.reporting.report import RecoveryReport, compose_report, report_markdown, with_safety_copies
 from etcd_dr.domain.recovery.steps import Disruption
 from etcd_dr.domain.text import escape_unprintable, format_count, format_timestamp
 from etcd_dr.errors import (
@@ -66,6 +66,7 @@ from etcd_dr.workflows.recovery.execution.run_steps import execute_steps, find_s
 from etcd_dr.workflows.recovery.steps import source_data
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution, RecoveryPorts
 from etcd_dr.workflows.recovery.steps.handlers import check_platform_supports, describe_lasting_changes
+from etcd_dr.workflows.recovery.steps.node_steps import COPIES_DIRECTORY
 from etcd_dr.workflows.store_writes import STORE_FAILURES
 
 _UNBLOCK_TIMEOUT_SECONDS = 60.0
@@ -78,7 +79,8 @@ class RecoveryOutcome:
     """The result of a finished or aborted recovery.
 
     `warnings` contains messages for the user, for example that the recovery lock could not be released. `lag` is the
-    number of journal entries that have not been saved to the store.
+    number of journal entries that have not been saved to the store. `ports` are those of the run that has returned the
+    outcome, and are None if it was only read from the journal.
     """
 
     plan: Plan
@@ -86,6 +88,7 @@ class RecoveryOutcome:
     report: RecoveryReport
     warnings: tuple[str, ...]
     lag: int
+    ports: RecoveryPorts | None = field(default=None, compare=False, repr=False)
 
 
 def run_plan(
@@ -188,6 +191,14 @@ def abort_recovery(
             check_platform_supports(find_steps_to_undo(run.execution), ports)
             run.undo()
         return run.finalize()
+
+
+def write_report(report: RecoveryReport, execution: RecoveryExecution) -> None:
+    journal = execution.ports.journal
+    journal.put_report(execution.recovery_id, "report.json", report.model_dump_json(indent=2).encode())
+    complete = partial(execution.ports.complete_report_command, execution.plan)
+    markdown = report_markdown(report, complete if report.state == RecoveryState.FINISHED else str)
+    journal.put_report(execution.recovery_id, "report.md", markdown.encode())
 
 
 def find_orphaned_lock(recovery_id: str, ports: RecoveryPorts) -> RecoveryLock | None:
@@ -459,10 +470,9 @@ class _RecoveryRun:
         execution = self.execution
         journal = self.execution.ports.journal
         report = compose_report(execution.plan, execution.recorder.entries)
-        journal.put_report(execution.recovery_id, "report.json", report.model_dump_json(indent=2).encode())
-        complete = partial(execution.ports.complete_report_command, execution.plan)
-        markdown = report_markdown(report, complete if report.state == RecoveryState.FINISHED else str)
-        journal.put_report(execution.recovery_id, "report.md", markdown.encode())
+        copies = execution.workspace.directory / COPIES_DIRECTORY
+        report = with_safety_copies(report, (copies / name for name in execution.workspace.names(copies)))
+        write_report(report, execution)
         # Delete the unencrypted working databases. Safety copies are kept.
         for name in ("built",) if self._must_keep_source() else ("source", "built"):
             execution.workspace.discard(execution.workspace.directory / name)
@@ -480,7 +490,8 @@ class _RecoveryRun:
                 "The "
                 "journal on this machine is complete."
             )
-        return RecoveryOutcome(execution.plan, execution.recorder.progress.state, report, tuple(warnings), lag)
+        state = execution.recorder.progress.state
+        return RecoveryOutcome(execution.plan, state, report, tuple(warnings), lag, execution.ports)
 
     def _must_keep_source(self) -> bool:
         """Return whether the local copy of the source database must be kept.

@@ -18,6 +18,7 @@ from etcd_dr.domain.recovery.assessment import MemberVerdict
 from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.recovery.execution.log_excerpt import quote_explaining_lines
 from etcd_dr.domain.recovery.plan import aside_suffix
+from etcd_dr.domain.recovery.reporting.report import safety_copy_name
 from etcd_dr.domain.snapshots.control_plane_files import find_control_plane_file
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import NodeError, NodeFault, RecoveryError, SnapshotNotFound
@@ -30,13 +31,14 @@ from etcd_dr.workflows.recovery.steps.node_transfers import download_from_node
 from etcd_dr.workflows.recovery.steps.staging_steps import fetch_on_node
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
+COPIES_DIRECTORY = "copies"
 _MAX_SNAPSHOTS_WITH_FILES = 24
 _STOP_ATTEMPTS = 3
 
 
 def copy_data(step: steps.CopyData, execution: RecoveryExecution) -> StepFacts:
     node = execution.node(step.node)
-    path = execution.workspace.path("copies", f"{step.node}.tar")
+    path = execution.workspace.path(COPIES_DIRECTORY, safety_copy_name(step.node))
     previous_facts = execution.recorder.progress.facts.get(step.id, {})
     if previous_facts and str(execution.workspace.digest(path)) == previous_facts.get("digest"):
         return previous_facts
