@@ -349,8 +349,8 @@ class RetentionSection(Section):
     keep_yearly: Count = 0
     """Number of years for which to keep the newest snapshot. Years without a snapshot are not counted."""
     keep_within: LongDuration | None = None
-    """Keep all snapshots taken within this duration before the newest verified snapshot, such as 180d. Must be at least
-    the schedule interval."""
+    """Keep all snapshots taken within this duration before the newest verified snapshot, such as 180d. If this is the
+    only rule, it must be at least the schedule interval."""
     min_restore_points: int = Field(default=1, ge=1)
     """Number of most recent verified snapshots that are always kept."""
     time_zone: TimeZoneName = "UTC"
@@ -373,7 +373,15 @@ class RetentionSection(Section):
         return RetentionPolicy(**{**dict(self), "time_zone": ZoneInfo(self.time_zone)})
 
     def check_against(self, schedule: ScheduleSection | None) -> None:
-        if self.keep_within is None or schedule is None:
+        counts = (
+            self.keep_last,
+            self.keep_hourly,
+            self.keep_daily,
+            self.keep_weekly,
+            self.keep_monthly,
+            self.keep_yearly,
+        )
+        if self.keep_within is None or schedule is None or any(counts) or self.min_restore_points > 1:
             return
         interval = shortest_gap(schedule.cron)
         if self.keep_within < interval:

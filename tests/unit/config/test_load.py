@@ -34,6 +34,13 @@ def test_parses_an_integer() -> None:
     assert config.clusters[0].retention.keep_daily == 7
 
 
+@pytest.mark.parametrize("other_rule", ["keep_daily: 7", "keep_last: 5", "min_restore_points: 3"])
+def test_accepts_keep_within_below_the_snapshot_interval_next_to_another_rule(other_rule: str) -> None:
+    config = parse(CONFIG.replace("keep_last: 3, keep_daily: 7", f"{other_rule}, keep_within: 30min"))
+
+    assert config.clusters[0].retention.keep_within == timedelta(minutes=30)
+
+
 def test_strips_slashes_from_the_prefix() -> None:
     config = parse(CONFIG)
 

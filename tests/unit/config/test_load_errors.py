@@ -249,7 +249,7 @@ def test_explains_a_yaml_pitfall(text: str, message: str) -> None:
         pytest.param(CONFIG.replace("keep_daily: 7", "keep_daily: 1:30"), "must be an integer", id="time of day"),
         pytest.param(CONFIG.replace("keep_daily: 7", "keep_within: 6m"), "use 180d or 6min", id="months or minutes"),
         pytest.param(
-            CONFIG.replace("keep_daily: 7", "keep_within: 59min"),
+            CONFIG.replace("keep_last: 3, keep_daily: 7", "keep_within: 59min"),
             "(59min) is shorter than the snapshot interval (1h)",
             id="shorter than the snapshot interval",
         ),
