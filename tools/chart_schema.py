@@ -146,7 +146,7 @@ VALUES = _section(
     replicas={"anyOf": [{"const": "auto"}, {"type": "integer", "minimum": 1, "maximum": 9}]},
     podAntiAffinityPreset={"enum": ["preferred", "required"]},
     strategy=_section(type={"enum": ["RollingUpdate", "Recreate"]}, rollingUpdate=_MAP),
-    podDisruptionBudget=_section(enabled=_BOOL),
+    podDisruptionBudget=_section(enabled={"enum": ["auto", True, False]}),
     podAnnotations=_STRING_MAP,
     podLabels=_STRING_MAP,
     priorityClassName=_STRING,

@@ -208,9 +208,10 @@ replicas: auto
 strategy: {}
 # PodDisruptionBudget for the operator. Applies only if there are multiple replicas.
 podDisruptionBudget:
-  # Create a PodDisruptionBudget that allows at most one unavailable replica. It blocks a drain if no other node can
-  # run the operator, as in a cluster with one control-plane node.
-  enabled: false
+  # Create a PodDisruptionBudget that allows at most one unavailable replica. A budget blocks the drain of the only node
+  # that can run the operator, so `auto` creates it only if two nodes can. If Helm cannot list the nodes, or `affinity`
+  # restricts them, `auto` creates it only if `replicas` is a number.
+  enabled: auto
 # Annotations to add to the pods.
 podAnnotations: {}
 # Labels to add to the pods.

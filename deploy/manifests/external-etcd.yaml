@@ -26,6 +26,28 @@ spec:
     - ports:
         - {port: metrics, protocol: TCP}
 ---
+# Source: etcd-dr/templates/poddisruptionbudget.yaml
+# Keeps a replica running while a node is drained. A single replica gets no budget, which would only block the drain.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: etcd-dr
+  namespace: etcd-dr
+  labels:
+    helm.sh/chart: etcd-dr-0.1.0
+    app.kubernetes.io/name: etcd-dr
+    app.kubernetes.io/instance: etcd-dr
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+spec:
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: etcd-dr
+      app.kubernetes.io/instance: etcd-dr
+      app.kubernetes.io/component: operator
+---
 # Source: etcd-dr/templates/serviceaccount.yaml
 apiVersion: v1
 kind: ServiceAccount

@@ -136,6 +136,32 @@ def test_manually_applied_crds_are_kept_and_accept_the_artifact_hub_examples(clu
     cluster.kubectl("create", "-n", "etcd-dr", "--dry-run=server", "-f", "-", stdin=examples)
 
 
+def test_default_disruption_budget_needs_two_nodes_for_the_operator(cluster: HelmCluster) -> None:
+    def add_node(name: str, role: str, *taint_keys: str) -> None:
+        metadata = {"name": name, "labels": {f"node-role.kubernetes.io/{role}": "", "name": name}}
+        taints = [{"key": key, "effect": "NoSchedule"} for key in taint_keys]
+        node = {"apiVersion": "v1", "kind": "Node", "metadata": metadata, "spec": {"taints": taints}}
+        cluster.kubectl("create", "-f", "-", stdin=yaml.safe_dump(node))
+
+    def has_budget(*flags: str) -> bool:
+        release = (CHART, "-f", HOST_CERTIFICATES, "--set-json=config.kubernetes={}")
+        output = cluster.helm("template", *release, *flags, "--dry-run=server")
+        return "kind: PodDisruptionBudget" in output
+
+    add_node("cp1", "control-plane", "node-role.kubernetes.io/control-plane")
+    add_node("worker", "worker")
+    add_node("reserved", "control-plane", "example.com/reserved")
+    assert not has_budget()
+    assert not has_budget("--set=replicas=2")
+    assert has_budget("--set=podDisruptionBudget.enabled=true")
+    assert has_budget('--set-json=tolerations=[{"key": "example.com/reserved"}]')
+
+    add_node("cp2", "control-plane", "node-role.kubernetes.io/control-plane", "node.kubernetes.io/unschedulable")
+    assert has_budget()
+    assert not has_budget("--set=nodeSelector.name=cp1")
+    assert not has_budget("--set=podDisruptionBudget.enabled=false")
+
+
 def test_mounts_the_certificates_that_the_kubeadm_configuration_names(cluster: HelmCluster) -> None:
     def extra_mounts(configuration: str) -> list[str]:
         data = {"ClusterConfiguration": configuration}

@@ -285,15 +285,24 @@ def test_chooses_the_replica_count_and_update_strategy(
     assert spec["replicas"] == replicas
     assert spec["strategy"] == strategy
     assert rendered.pod["automountServiceAccountToken"] is (overrides.get("config.kubernetes") is not None)
-    assert "PodDisruptionBudget" not in rendered
     assert ("podAntiAffinity" in rendered.pod.get("affinity", {})) is (replicas > 1)
 
 
-@pytest.mark.parametrize("replicas", [1, 2])
-def test_requested_disruption_budget_needs_several_replicas(chart: Chart, replicas: int) -> None:
-    overrides = {"config.kubernetes": {}, "replicas": replicas, "podDisruptionBudget.enabled": True}
+@pytest.mark.parametrize(
+    ("overrides", "has_budget"),
+    [
+        ({}, False),
+        ({"replicas": 1}, False),
+        ({"replicas": 2}, True),
+        ({"replicas": 2, "podDisruptionBudget.enabled": False}, False),
+        ({"podDisruptionBudget.enabled": True}, True),
+        ({"replicas": 1, "podDisruptionBudget.enabled": True}, False),
+    ],
+)
+def test_disruption_budget_if_the_nodes_are_unknown(chart: Chart, overrides: Overrides, has_budget: bool) -> None:
+    rendered = chart.render(HOST_CERTIFICATES, {"config.kubernetes": {}, **overrides})
 
-    assert ("PodDisruptionBudget" in chart.render(HOST_CERTIFICATES, overrides)) is (replicas > 1)
+    assert ("PodDisruptionBudget" in rendered) is has_budget
 
 
 @pytest.mark.parametrize(

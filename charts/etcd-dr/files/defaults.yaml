@@ -67,7 +67,7 @@ serviceAccount:
 serviceAccount.annotations: {}
 strategy: {}
 podDisruptionBudget:
-  enabled: false
+  enabled: auto
 podAnnotations: {}
 podLabels: {}
 nodeSelector: {}

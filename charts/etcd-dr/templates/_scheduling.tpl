@@ -35,6 +35,64 @@ The result is cached, because the list can be large.
 {{- end }}
 
 {{- /*
+Returns "true" if the release has a PodDisruptionBudget.
+
+A budget blocks the drain of the only node that can run the operator. `auto` therefore requires two such nodes. If that
+cannot be determined, a user who has set the number of replicas is assumed to have the nodes for them.
+*/}}
+{{- define "etcd-dr.hasDisruptionBudget" -}}
+{{- $enabled := .Values.podDisruptionBudget.enabled }}
+{{- if and $enabled (gt (include "etcd-dr.replicas" . | int) 1) }}
+{{- if eq (toString $enabled) "auto" }}
+{{- if not (hasKey .Values "_hasNodesForBudget") }}
+{{- $nodeAffinity := default dict (default dict .Values.affinity).nodeAffinity }}
+{{- $nodes := list }}
+{{- if and (include "etcd-dr.isInstalledByAdmin" .) (not $nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution) }}
+{{- $nodes = (lookup "v1" "Node" "" "").items }}
+{{- end }}
+{{- $hasNodes := ne (toString .Values.replicas) "auto" }}
+{{- if $nodes }}{{ $hasNodes = gt (include "etcd-dr.eligibleNodeCount" (list . $nodes) | int) 1 }}{{ end }}
+{{- $_ := set .Values "_hasNodesForBudget" $hasNodes }}
+{{- end }}
+{{- $enabled = .Values._hasNodesForBudget }}
+{{- end }}
+{{- if $enabled }}true{{ end }}
+{{- end }}
+{{- end }}
+
+{{- /*
+The number of nodes whose labels and taints admit the operator. A node that is only cordoned or down counts. The
+arguments are the chart's context and the nodes.
+*/}}
+{{- define "etcd-dr.eligibleNodeCount" -}}
+{{- $values := (first .).Values }}
+{{- $fields := include "etcd-dr.schedulingFields" (list (first .) dict) | fromYaml }}
+{{- $roles := include "etcd-dr.controlPlaneRoles" (first .) | fromYamlArray }}
+{{- if $values.kubeadm }}{{ $roles = list "node-role.kubernetes.io/control-plane" }}{{ end }}
+{{- $count := 0 }}
+{{- range $node := last . }}
+{{- $labels := default dict $node.metadata.labels }}
+{{- $isEligible := not (or $values.onControlPlane $values.kubeadm) }}
+{{- range $roles }}{{ if hasKey $labels . }}{{ $isEligible = true }}{{ end }}{{ end }}
+{{- range $key, $value := $fields.nodeSelector }}
+{{- if not (and (hasKey $labels $key) (eq (get $labels $key) (toString $value))) }}{{ $isEligible = false }}{{ end }}
+{{- end }}
+{{- range $taint := dig "spec" "taints" list $node }}
+{{- $isTolerated := or (eq $taint.effect "PreferNoSchedule") (hasPrefix "node.kubernetes.io/" $taint.key) }}
+{{- range $fields.tolerations }}
+{{- $hasValue := or (eq (toString .operator) "Exists") (eq (default "" .value) (default "" $taint.value)) }}
+{{- if and $hasValue (eq (default $taint.key .key) $taint.key) (eq (default $taint.effect .effect) $taint.effect) }}
+{{- $isTolerated = true }}
+{{- end }}
+{{- end }}
+{{- $isEligible = and $isEligible $isTolerated }}
+{{- end }}
+{{- if $isEligible }}{{ $count = add1 $count }}{{ end }}
+{{- end }}
+{{- $count }}
+{{- end }}
+
+{{- /*
 The `affinity` value, restricted to control-plane nodes if `onControlPlane` or `kubeadm` is set.
 Kubernetes ORs node selector terms and ANDs the expressions of one term, so each term of the user is repeated for each role.
 */}}

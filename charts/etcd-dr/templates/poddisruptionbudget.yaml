@@ -1,5 +1,5 @@
 {{- include "etcd-dr.applyDefaults" . }}
-{{- if and .Values.podDisruptionBudget.enabled (gt (include "etcd-dr.replicas" . | int) 1) }}
+{{- if include "etcd-dr.hasDisruptionBudget" . }}
 # Keeps a replica running while a node is drained. A single replica gets no budget, which would only block the drain.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
