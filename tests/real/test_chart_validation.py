@@ -192,7 +192,10 @@ INVALID_COPIES = [
         {"config.stores[0]": {"name": "local", "prefix": "etcd/", "azure": CONTAINER}},
         "stores 'local' and 'offsite' have the same location",
     ),
-    ({"config.clusters[0].copies[0].retention.keep_within": "10min"}, f"{CLUSTER}: keep_within (10min) is shorter"),
+    (
+        {"config.clusters[0].copies[0].retention": {"keep_within": "10min"}},
+        f"{CLUSTER}: keep_within (10min) is shorter",
+    ),
     (
         {"config.stores[1]": {"name": "offsite", "gcs": {"bucket": "gs://backups"}}},
         "config.stores[1].gcs.bucket: must contain only the bucket name",
