@@ -18,6 +18,7 @@ import pytest
 from builders.repetition import repeated_statements
 from etcd_dr.adapters.nodes.node import ShellNode
 from etcd_dr.domain.records import canonical_json
+from etcd_dr.domain.recovery.checks import disk_budget
 from etcd_dr.domain.recovery.execution.journal import RecoveryLock
 from etcd_dr.ports.control_plane import Write
 from real.etcd_command_line import poll_health
@@ -240,7 +241,10 @@ def test_plan_file_runs_without_prompts_and_the_json_output_matches_the_manual(n
         )
 
 
-def test_script_can_archive_the_safety_copies(nodes: LocalNodes, tmp_path: Path) -> None:
+def test_script_can_archive_the_safety_copies(
+    nodes: LocalNodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(disk_budget, "_EVICTION_FRACTION", 0)  # This machine's disk may be almost full.
     nodes.stop("m3")
     data_dir = nodes.cluster.member("m3").data_dir
     old_database = (data_dir / "member" / "snap" / "db").read_bytes()
