@@ -102,10 +102,14 @@ def _read_locks(archive: Archive) -> list[StoreReadResult[RecoveryLock | None]]:
     return results
 
 
-def has_finished_journal(recovery_id: str, store: Archive) -> bool:
-    """Return whether one store's journal shows that the recovery finished or was aborted."""
+def has_finished_journal(recovery_id: str, store: Archive, *, is_own: bool = False) -> bool:
+    """Return whether one store's journal shows that the recovery finished or was aborted.
+
+    An untrusted journal shows nothing, unless `is_own` is set because this process has just written it.
+    """
+    journal = StoreJournal(store, trust_unsigned=[recovery_id] if is_own else ())
     try:
-        return JournalProgress.of(StoreJournal(store).entries(recovery_id)).state.is_terminal
+        return JournalProgress.of(journal.entries(recovery_id)).state.is_terminal
     except (JournalDamaged, RecoveryNotVouched):
         return False
 

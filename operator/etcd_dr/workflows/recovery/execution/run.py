@@ -13,9 +13,9 @@ If a run is interrupted, its journal and lock remain in the store, so another ma
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 from etcd_dr.domain.recovery import steps
@@ -29,7 +29,7 @@ from etcd_dr.domain.recovery.execution.journal import (
     StepFacts,
 )
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.reporting.report import RecoveryReport, compose_report, report_markdown
+from etcd_dr.domain.recovery.reporting.report import RecoveryReport, compose_report, report_markdown, with_safety_copies
 from etcd_dr.domain.recovery.steps import Disruption
 from etcd_dr.domain.text import escape_unprintable, format_count, format_timestamp
 from etcd_dr.errors import (
@@ -67,6 +67,7 @@ from etcd_dr.workflows.recovery.execution.run_steps import execute_steps, find_s
 from etcd_dr.workflows.recovery.steps import source_data
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution, RecoveryPorts
 from etcd_dr.workflows.recovery.steps.handlers import check_platform_supports, describe_lasting_changes
+from etcd_dr.workflows.recovery.steps.node_steps import COPIES_DIRECTORY
 from etcd_dr.workflows.store_writes import STORE_FAILURES
 
 _UNBLOCK_TIMEOUT_SECONDS = 60.0
@@ -79,7 +80,8 @@ class RecoveryOutcome:
     """The result of a finished or aborted recovery.
 
     `warnings` contains messages for the user, for example that the recovery lock could not be released. `lag` is the
-    number of journal entries that have not been saved to the store.
+    number of journal entries that have not been saved to the store. `ports` are those of the run that has returned the
+    outcome, and are None if it was only read from the journal.
     """
 
     plan: Plan
@@ -87,6 +89,7 @@ class RecoveryOutcome:
     report: RecoveryReport
     warnings: tuple[str, ...]
     lag: int
+    ports: RecoveryPorts | None = field(default=None, compare=False, repr=False)
 
 
 def run_plan(
@@ -189,6 +192,22 @@ def abort_recovery(
             check_platform_supports(find_steps_to_undo(run.execution), ports)
             run.undo()
         return run.finalize()
+
+
+def write_report(report: RecoveryReport, entries: Sequence[JournalEntry], execution: RecoveryExecution) -> None:
+    """Save the report of a journal, with a version for the stores that must not name objects and keys."""
+    plan = execution.plan
+    nameless = compose_report(plan.without_names(), [entry.without_names() for entry in entries])
+    nameless = nameless.replace(safety_copies=report.safety_copies)
+    complete = partial(execution.ports.complete_report_command, plan) if report.state == RecoveryState.FINISHED else str
+    formats: dict[str, Callable[[RecoveryReport], str]] = {
+        "report.json": lambda version: version.model_dump_json(indent=2),
+        "report.md": lambda version: report_markdown(version, complete),
+    }
+    for name, render in formats.items():
+        execution.ports.journal.put_report(
+            plan.recovery_id, name, render(report).encode(), without_names=render(nameless).encode()
+        )
 
 
 def find_orphaned_lock(recovery_id: str, ports: RecoveryPorts) -> RecoveryLock | None:
@@ -462,19 +481,9 @@ class _RecoveryRun:
         execution = self.execution
         journal = self.execution.ports.journal
         report = compose_report(execution.plan, execution.recorder.entries)
-        entries = [entry.without_names() for entry in execution.recorder.entries]
-        nameless = compose_report(execution.plan.without_names(), entries)
-        complete = partial(execution.ports.complete_report_command, execution.plan)
-        formats: dict[str, Callable[[RecoveryReport], str]] = {
-            "report.json": lambda report: report.model_dump_json(indent=2),
-            "report.md": lambda report: report_markdown(
-                report, complete if report.state == RecoveryState.FINISHED else str
-            ),
-        }
-        for name, render in formats.items():
-            journal.put_report(
-                execution.recovery_id, name, render(report).encode(), without_names=render(nameless).encode()
-            )
+        copies = execution.workspace.directory / COPIES_DIRECTORY
+        report = with_safety_copies(report, (copies / name for name in execution.workspace.names(copies)))
+        write_report(report, execution.recorder.entries, execution)
         # Delete the unencrypted working databases. Safety copies are kept.
         for name in ("built",) if self._must_keep_source() else ("source", "built"):
             execution.workspace.discard(execution.workspace.directory / name)
@@ -492,7 +501,8 @@ class _RecoveryRun:
                 "The "
                 "journal on this machine is complete."
             )
-        return RecoveryOutcome(execution.plan, execution.recorder.progress.state, report, tuple(warnings), lag)
+        state = execution.recorder.progress.state
+        return RecoveryOutcome(execution.plan, state, report, tuple(warnings), lag, execution.ports)
 
     def _must_keep_source(self) -> bool:
         """Return whether the local copy of the source database must be kept.
@@ -546,7 +556,7 @@ class _RecoveryRun:
         archive = self.execution.ports.shared_archive
         if archive is None or not archive.copies or self.lock is None or self.execution.ports.journal.lag:
             return
-        is_complete = partial(has_finished_journal, self.execution.recovery_id)
+        is_complete = partial(has_finished_journal, self.execution.recovery_id, is_own=True)
         for store in archive.per_store:
             with suppress(*STORE_FAILURES):  # `release` reports an unreadable store.
                 if not self.lock.has_skipped(store) and not call_store(store, is_complete):
