@@ -83,13 +83,12 @@ def revision_ranges(
     for branch, own in _group_by_history(tree, snapshots).items():
         first = own[0]
         source = ranges.get(branch.parent) if branch is not None else None
-        after = _last_revision_before(first, written[first.summary.id], source)
+        # The oldest history also stands for its ancestors, whose snapshots are gone.
+        after = _last_revision_before(first, written[first.summary.id], branch, source) if ranges else 0
         inherited = after
         if branch is not None and branch.fork is not None:
-            shared = branch.fork.shared_revision or 0
-            after = inherited = max(after, shared)
             if branch.lacks_data and source is not None and after >= source.written.up_to:
-                inherited = shared  # A revision bump hides which data was restored.
+                inherited = branch.fork.shared_revision or 0  # A revision bump hides which data was restored.
             if (restored := _restored_by_recovery(branch, tree, snapshots)) is not None:
                 source = ranges.get(tree.branch_of.get(restored.summary.id))
                 inherited = revision_of(restored)
@@ -109,18 +108,22 @@ def _group_by_history(tree: HistoryTree, snapshots: Sequence[Snapshot]) -> dict[
     return groups
 
 
-def _last_revision_before(first: Snapshot, written: WrittenRevisions, source: RevisionRange | None) -> int:
+def _last_revision_before(
+    first: Snapshot, written: WrittenRevisions, branch: HistoryBranch | None, source: RevisionRange | None
+) -> int:
     """Estimate the revision from which the history of `first` started."""
     earlier = [snapshot for snapshot in source.snapshots if snapshot.order < first.order] if source is not None else []
+    fork = branch.fork if branch is not None else None
+    if fork is None or not earlier:
+        return written.after
+    if fork.shared_revision is not None:
+        return max(written.after, fork.shared_revision)
+    last = revision_of(earlier[-1])
     ancestry = first.summary.ancestry
-    has_moved = (
-        ancestry is not None
-        and ancestry.fork is not None
-        and ancestry.fork.cause is ForkCause.CLONE
-        and ancestry.relation is not Relation.FORKS
-    )
-    if has_moved and earlier and share_raft_log(earlier[-1], first):
-        return revision_of(earlier[-1])
+    if fork.cause.is_unintended or (ancestry is not None and ancestry.relation is Relation.FORKS):
+        return restored_revision(written, (known for known in map(revision_of, earlier) if known < last))
+    if fork.cause is ForkCause.CLONE and share_raft_log(earlier[-1], first):
+        return last
     return restored_revision(written, map(revision_of, earlier))
 
 

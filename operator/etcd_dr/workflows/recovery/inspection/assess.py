@@ -46,6 +46,7 @@ from etcd_dr.domain.recovery.planning.past_failures import PastRecovery, find_me
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog, saved_cluster_ids
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
+from etcd_dr.domain.snapshots.machines import MemberUrls
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import EtcdDrError, Failure, StoreError
 from etcd_dr.hints import ShellCommand, hint
@@ -231,14 +232,14 @@ def assess_cluster(
     in_progress = wait_for_lock()
     catalog = wait_for_catalog()
     log = wait_for_log()
-    foreign_stores = [store for store in archive.copies if store.availability.is_foreign] if archive else []
-    foreign_catalogs = {store.name: _read_foreign_catalog(store) for store in foreign_stores}
-    if foreign_stores:
+    machines = observed_members(inspected_nodes, observation)
+    foreign_catalogs = _read_foreign_catalogs(archive, machines)
+    if foreign_catalogs:
         # Only the catalog reveals some stores of other clusters, so the first result may include their change logs.
         log = query_store(read_change_log)()
     past_recoveries = wait_for_recoveries().value or ()
     if catalog.value is not None and archive is not None:
-        trusted = apply_trust(catalog.value).seen_from(observed_members(inspected_nodes, observation))
+        trusted = apply_trust(catalog.value).seen_from(machines)
         catalog = replace(catalog, value=with_recorded_damage(trusted, past_recoveries, store_urls=archive.root_urls))
     inspected_nodes = reader.complete_inspections(inspected_nodes, catalog.value)
 
@@ -286,6 +287,11 @@ def _find_unlisted_peers(
         return []
     probed = ports.observer.observe(probe_peers=False, known_failures=absent.ports, extra_endpoints=urls).endpoints
     return [endpoint.endpoint for endpoint in probed if endpoint.endpoint in urls and lists_any_node(endpoint, nodes)]
+
+
+def _read_foreign_catalogs(archive: Archive | None, machines: Sequence[MemberUrls]) -> dict[str, Catalog]:
+    stores = [store for store in archive.copies if store.availability.is_foreign] if archive is not None else []
+    return {store.name: _read_foreign_catalog(store).seen_from(machines) for store in stores}
 
 
 def _read_foreign_catalog(store: Archive) -> Catalog:
