@@ -173,8 +173,9 @@ def _newest_manifest(archive: Archive) -> Manifest | None:
     if catalog.elsewhere:  # On a clone's node, the nodes to recover are those of the clone.
         members = (member for head in catalog.tree.heads for member in head.tip.manifest.topology)
         catalog = catalog.seen_from([m for m in members if any(map(is_own_address, routable_hosts(m.client_urls)))])
-    # Unsigned snapshots are usable here, because the user confirms every address that comes from the store.
-    candidates = [catalog.newest_verified, *reversed(catalog.snapshots), *reversed(catalog.unsigned)]
+    # The user confirms the addresses, but not the platform. An unsigned manifest is therefore the last resort.
+    unsigned = () if catalog.trusted else catalog.unsigned
+    candidates = [catalog.newest_verified, *reversed(catalog.snapshots), *reversed(unsigned)]
     manifests = [snapshot.manifest for snapshot in candidates if snapshot is not None]
     return next((manifest for manifest in manifests if manifest.topology), next(iter(manifests), None))
 

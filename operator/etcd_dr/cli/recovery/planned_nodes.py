@@ -71,8 +71,8 @@ def find_unfinished_plan(
         raise
     except EtcdDrError:
         return None  # The command reads the journal again and reports the error.
-    if plan is None or not (plan.new_machines or plan.api_servers):
-        return plan
+    if plan is None:
+        return None
 
     local, *stored = journal_sources(
         session.shared_archive, session.cluster, state_dir=session.state_dir, trust_unsigned=trust_unsigned
@@ -81,7 +81,9 @@ def find_unfinished_plan(
         return plan
     for source in stored:
         if source.journal.plan(plan.recovery_id) is not None:
-            source.require_trusted(plan.recovery_id, [0])
+            source.require_trusted(plan.recovery_id, [0])  # Discovery also uses the addresses of the plan's members.
+    if not (plan.new_machines or plan.api_servers):
+        return plan
     specified = RecoveryCli.for_platform(session.target.access_platform).specified_addresses(session.target)
     addresses = [plan.addresses.get(name, name) for name in plan.new_machines]
     if not session.target.has_node_access:  # The plan then also provides the addresses of the old machines.
