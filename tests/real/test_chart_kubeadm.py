@@ -38,6 +38,14 @@ def test_the_pod_reads_the_files_of_a_control_plane_node_and_nothing_else(chart:
     assert {"key": "node-role.kubernetes.io/control-plane", "operator": "Exists"} in pod["tolerations"]
 
 
+def test_reading_the_files_needs_no_additional_role(chart: Chart) -> None:
+    with_files = chart.render(RECOMMENDED)
+    without_files = chart.render(RECOMMENDED, {"kubeadm": False, "etcdCertificates.secretName": "etcd-client"})
+
+    for kind in ("Role", "RoleBinding", "ClusterRole", "ClusterRoleBinding"):
+        assert with_files.get(kind) == without_files.get(kind)
+
+
 def test_the_init_container_copies_the_kubelet_files_that_are_not_mounted(chart: Chart) -> None:
     [container] = chart.render(RECOMMENDED).pod["initContainers"]
 

@@ -165,6 +165,18 @@ def test_rejects_a_snapshot_with_an_edited_cluster_name(store: SignedStore) -> N
     assert store.fetch_key_count() == NEWEST_KEYS
 
 
+def test_accepts_a_snapshot_from_another_store_with_the_same_cluster_name_and_key(
+    store: SignedStore, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    """This keeps copies valid, and is why two clusters with the same name must not share a key."""
+    other = store.copy_to(tmp_path_factory.mktemp("other"))
+    other_id = other.save(FORGED_KEYS, signer=store.owner)
+
+    shutil.copytree(other.folder(other_id), store.folder(other_id))
+
+    assert str(store.catalog().newest_verified.id) == other_id
+
+
 def test_rejects_an_old_snapshot_copied_to_a_later_id(store: SignedStore) -> None:
     store.copy_folder(store.oldest_id, to=LATER_ID)
 

@@ -109,6 +109,18 @@ class StoredLog:
         return read_change_log(self.env.archive)
 
 
+@pytest.mark.parametrize(("recipients", "is_readable"), [((), True), (("age1alice",), False)])
+def test_segment_encrypts_the_changes_but_not_their_time(recipients: tuple[str, ...], is_readable: bool) -> None:
+    env = FakeEnvironment(now=NOON)
+    batch = RecordedBatch(1, 2, NOON - MINUTE, NOON, 2, b"/secrets/payroll", "9e2fa4cf38d7116f")
+    encoder = FakeEncoder(compress=False, recipients=recipients)
+
+    segment, _ = store_segment(env.archive, snapshot(NOON - HOUR).id, batch, encoder=encoder, previous=None)
+
+    assert (b"payroll" in env.store.body(segment.key(env.layout))) is is_readable
+    assert [stored.name.until for stored in list_changes(env.archive)] == [NOON]
+
+
 def test_keeps_the_log_and_its_base_snapshots_for_the_configured_time() -> None:
     log = StoredLog()
 
@@ -204,6 +216,27 @@ def assert_forgery_is_ignored(log: StoredLog) -> None:
     assert find_resume_point(log.env.archive, log.read()).until == NOON
     log.prune(keep_last=100)
     assert set(log.genuine_segments) <= set(log.list_segments())
+
+
+def test_any_segment_fills_a_gap_if_no_signers_are_configured(attacker: SigningUser) -> None:
+    log = StoredLog(days=2)
+    lost = log.genuine_segments[3]
+    log.store.lose(log.key(lost))
+    assert len(log.read().spans) == 2
+
+    log.record_as(attacker, lost.name.since, lost.name.until)
+
+    assert len(log.read().spans) == 1
+
+
+def test_any_segment_displaces_genuine_segments_if_no_signers_are_configured(attacker: SigningUser) -> None:
+    log = StoredLog(days=2)
+    genuine = log.genuine_segments[-3:]
+    log.record_as(attacker, genuine[0].name.since, NOON)
+
+    log.prune(keep_last=100)
+
+    assert set(genuine).isdisjoint(log.list_segments())
 
 
 def test_ignores_an_untrusted_segment_that_fills_a_gap(signed: StoredLog, attacker: SigningUser) -> None:

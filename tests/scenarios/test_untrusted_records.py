@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -347,6 +348,20 @@ def test_unsigned_failure_marks_a_snapshot_as_damaged_but_hides_no_loss(cluster)
     assert cluster.stored.timeline.loss is not None
 
 
+@pytest.mark.parametrize("seconds_ahead", [0, 365 * 86400], ids=["dated now", "dated in the future"])
+def test_new_verification_clears_an_unsigned_failure(cluster, seconds_ahead):
+    cluster.clock.advance(60)
+    passed = cluster.good.newest_verifications[VerificationLevel.INTACT]
+    failed = passed.replace(at=cluster.clock.now() + timedelta(seconds=seconds_ahead), result=VerificationResult.FAILED)
+    forge_new_objects(cluster, lambda: write_verification(cluster.main, cluster.good.id, failed))
+    cluster.clock.advance(60)
+    assert cluster.stored.snapshots[0].is_damaged
+
+    cluster.fakes.verify(cluster.stored.snapshots[0])
+
+    assert not cluster.stored.snapshots[0].is_damaged
+
+
 def test_unsigned_entry_does_not_hide_an_abort(cluster):
     cluster.start_restore()
     cluster.write_entry(2, EntryKind.ABORTED)
@@ -395,3 +410,30 @@ def test_marker_does_not_exclude_signed_snapshots_from_a_restore(tmp_path, is_re
     planning.wipe("cp1", "cp2", "cp3")
 
     assert planning.plan(PlanOptions(RecoveryMethod.RESTORE)).source.name == str(newest.id)
+
+
+# The limits of signatures
+
+
+def test_removed_pin_accepts_its_history_again_if_it_is_put_back(cluster):
+    key = cluster.layout.pin(cluster.bad.id)
+    cluster.pin(cluster.bad)
+    signed_pin = cluster.store.body(key)
+    remove_pin(cluster.main, cluster.bad.id, supersedes_locked=False)
+    assert restore_point(cluster) == cluster.good.id
+
+    cluster.store.add_object(key, signed_pin)
+
+    assert restore_point(cluster) == cluster.bad.id
+
+
+@pytest.mark.parametrize("checks_signatures", [True, False])
+def test_signer_without_trusted_signers_signs_a_forged_acceptance(cluster, checks_signatures):
+    reader = cluster.store.signatures
+    cluster.save_unsigned()
+
+    cluster.store.signatures = reader if checks_signatures else cluster.owner.signatures()
+    newest = cluster.fakes.take_snapshot().snapshot
+    cluster.store.signatures = reader
+
+    assert restore_point(cluster) == (cluster.good.id if checks_signatures else newest.id)
