@@ -10,12 +10,14 @@ from pathlib import Path
 import pytest
 
 from builders.operator import OperatorHarness
+from etcd_dr.domain.changes.change_log import ChangeLog, Segment, SegmentName
+from etcd_dr.domain.changes.selection import select_restore_point
 from etcd_dr.domain.recovery.candidate import PlanOptions
 from etcd_dr.domain.recovery.planning.history_choice import plausible_histories
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.ancestry import Ancestry, ForkCause, Relation
 from etcd_dr.domain.snapshots.revision_bump import share_history
-from etcd_dr.domain.snapshots.selection import AtRevision, select
+from etcd_dr.domain.snapshots.selection import AtRevision, Latest, select
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ForeignCluster, RevisionAmbiguous, StoreDenied
 from etcd_dr.operator.snapshots import SnapshotRunOrigin
@@ -375,7 +377,7 @@ def test_the_only_member_stays_the_same_member_at_another_address(single: Operat
         outcome = single.take_snapshot()
 
         catalog = single.catalog
-        assert not [warning for warning in outcome.warnings if "clone" in warning]
+        assert [url in warning for warning in outcome.warnings] == [True]
         assert (catalog.newest_verified.id, catalog.cautions) == (outcome.snapshot.id, {})
         assert restore_choices(single, outcome.snapshot.manifest.members) == ids(outcome.snapshot)
         assert select(catalog, AtRevision(first.summary.revision)).snapshot.id == first.id
@@ -412,22 +414,76 @@ def test_an_outdated_copy_of_the_disk_is_a_clone(single: OperatorHarness) -> Non
     assert single.catalog.newest_verified.id == original.id
 
 
-def test_an_unreachable_original_keeps_its_snapshot_and_later_reveals_the_clone(single: OperatorHarness) -> None:
-    before = save(single)
+@pytest.mark.parametrize("url", [NEW_PORT, NEW_HOST])
+def test_an_unreachable_original_keeps_its_snapshots_and_later_reveals_the_clone(
+    single: OperatorHarness, url: str
+) -> None:
+    oldest, before = save(single), save(single)
     original = single.database.copy()
-    serve_at(single, NEW_HOST)
+    serve_at(single, url)
     write(single, value=b"staging")
-    clone = save(single)
-    single.apply_retention(KEEP_ONE)
+    first, clone = save(single), save(single)
+    single.apply_retention(RetentionPolicy(keep_last=2))
+    assert stored_ids(single) == ids(oldest, before, first, clone)
     assert restore_choices(single, before.manifest.members) == ids(before, clone)
+    assert str(before.id) in select(single.catalog.seen_from(before.manifest.members), Latest(verified=True)).note
 
     single.set_database(original)
     serve_at(single, OLD_URL)
     write(single, 2, b"production")
     after = save(single)
 
-    assert ids(single.catalog.newest_verified, *single.catalog.elsewhere) == ids(after, clone)
+    assert ids(single.catalog.newest_verified, *single.catalog.elsewhere) == ids(after, first, clone)
     assert single.catalog.timeline.loss is None
+
+
+@pytest.mark.parametrize(("days", "count"), [(29, 4), (31, 3)])
+def test_a_move_is_confirmed_after_30_days(single: OperatorHarness, days: int, count: int) -> None:
+    save(single), save(single)
+    serve_at(single, NEW_HOST)
+    save(single)
+    single.clock.advance(days * DAY)
+    save(single), save(single)
+
+    single.apply_retention(RetentionPolicy(keep_last=2))
+
+    assert len(stored_ids(single)) == count
+
+
+def record(base: Snapshot, first: Snapshot, last: Snapshot, *, beyond: int = 0) -> Segment:
+    """Return a segment of the recording from `base`, which covers the revisions and times between two snapshots."""
+    revisions = first.summary.revision + 1, last.summary.revision + beyond
+    return Segment(base.id, SegmentName(*revisions, first.taken_at, last.taken_at + timedelta(seconds=30)), 100)
+
+
+@pytest.mark.parametrize("is_one_recording", [False, True])
+def test_every_recorded_revision_is_available_after_a_move(single: OperatorHarness, is_one_recording: bool) -> None:
+    before = save(single)
+    write(single)
+    serve_at(single, NEW_HOST)
+    moved = save(single)
+    segments = [record(before, before, moved), record(before if is_one_recording else moved, moved, moved, beyond=5)]
+
+    for revision in range(before.summary.revision, moved.summary.revision + 6):
+        selection = select_restore_point(single.catalog, ChangeLog.of(segments), AtRevision(revision))
+
+        assert (selection.restore_point.revision, selection.is_warning) == (revision, False)
+
+
+def test_the_recording_of_a_copy_is_not_replayed_on_the_original(single: OperatorHarness) -> None:
+    save(single)
+    original = single.database.copy()
+    serve_at(single, NEW_HOST)
+    write(single, 1, b"staging")
+    copy = save(single)
+    single.set_database(original)
+    serve_at(single, OLD_URL)
+    write(single, 3, b"production")
+    after = save(single)
+
+    log = ChangeLog.of([record(copy, copy, after, beyond=20)])
+
+    assert log.latest(single.catalog.snapshots) is None
 
 
 @pytest.mark.parametrize(("url", "is_contacted"), [("http://other.example:2379", False), ("http://m1.example:1", True)])

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 import etcd_dr
+from builders.command_line import CommandLine
 from builders.planning import PlanningHarness
 from builders.recovery import make_empty_plan
 from etcd_dr.domain.external_backups.ledger import LEDGER_NAME, ExternalBackupLedger
@@ -323,6 +324,36 @@ def test_unsigned_pin_keeps_its_snapshot_but_not_its_history(cluster):
 
     assert cluster.snapshot_ids("main") == [cluster.good.id, cluster.bad.id, newest.id]
     assert cluster.stored.timeline.loss is not None
+
+
+def test_signing_a_snapshot_also_covers_its_pin(cluster):
+    """Otherwise, configuring signers would undo the acceptance of a history."""
+    signatures, cluster.store.signatures = cluster.store.signatures, make_signatures(cluster.fakes.directory)
+    accepted = cluster.fakes.take_snapshot().snapshot
+    cluster.pin(accepted)
+    cluster.store.signatures = signatures
+
+    cluster.attest()
+
+    assert restore_point(cluster) == accepted.id
+
+
+@pytest.mark.parametrize("has_signed_pin", [False, True])
+def test_pinning_without_the_signing_key_changes_no_acceptance_and_says_so(cluster, tmp_path, has_signed_pin):
+    if has_signed_pin:
+        cluster.pin(cluster.bad)
+    cli = CommandLine(tmp_path, {"ETCD_DR_TRUST__SIGNERS": cluster.owner.public_key_line})
+    for path, body in cluster.contents().items():
+        file = tmp_path / "exported/v1/prod" / path
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_bytes(body)
+
+    pinned = cli("snapshot", "pin", str(cluster.bad.id), "--store", tmp_path / "exported")
+    latest = cli("snapshot", "show", "latest-verified", "--store", tmp_path / "exported", "-o", "json")
+
+    assert pinned.status == 0
+    assert ("keeps its signed pin" if has_signed_pin else "does not accept") in " ".join(pinned.err.split())
+    assert latest.document["id"] == str((cluster.bad if has_signed_pin else cluster.good).id)
 
 
 def test_unsigned_pin_does_not_replace_a_signed_pin_in_another_store(cluster):

@@ -180,13 +180,19 @@ class ChangeRecording(BackgroundLoop):
         try:
             store = self._failover.choose_first_store()
             log_end = find_resume_point(store.archive, read_resumable_log(store.archive))
-            if log_end is not None:
+            if log_end is not None and not self._has_moved_since(log_end.base_snapshot_id):
                 return RecordingStart(log_end.end, log_end.base_snapshot_id, log_end.previous, log_end.until)
             bases = usable_bases(scope.read_catalog(store))
         except (*UNUSABLE_SEGMENT_ERRORS, StoreError) as error:
             self.status.report_failure(error, side="storing")
             return RecordingStart(includes_history=True)
         return RecordingStart.from_snapshot(bases[-1]) if bases else RecordingStart()
+
+    def _has_moved_since(self, snapshot_id: SnapshotId) -> bool:
+        """A member at a new address may run a copy of the disk, so it must not extend the original's recording."""
+        catalog = self.scope.state.catalog
+        head = catalog.tree.head_on(self.scope.members) if catalog is not None else None
+        return head is not None and head.is_unconfirmed_move and str(snapshot_id) < head.id
 
     def _next_start(self, tried: set[SnapshotId | None], *, forked_after: datetime | None) -> RecordingStart:
         """After a fork, an earlier snapshot is no base, because only a new snapshot records the fork."""

@@ -73,12 +73,19 @@ def pin(invocation: Invocation, *, selection: RestorePointOptions, reason: str, 
         catalog = read_catalog(archive, with_verifications=False)
         snapshot = resolve_snapshot(invocation, selected_catalog(access, catalog), selector, uses_content=False)
         new_pin = Pin(at=access.context.clock.now(), by=whoami(), reason=reason, accepts_history=True)
+        signatures = archive.store.signatures
+        is_trusted = not signatures.are_required or signatures.trusts(signatures.public_key) is not None
+        existing = _with_all_stores(snapshot, catalog).pin
+        if not is_trusted and existing is not None and existing.is_trusted:
+            invocation.warn("the snapshot keeps its signed pin, because this machine cannot sign a new one")
+            new_pin = existing
+        is_written = not dry_run and new_pin is not existing
         failures = store_failures(catalog)
         holders = [location.store for location in _with_all_stores(snapshot, catalog).locations]
-        if archive.copies and not dry_run:
+        if archive.copies and is_written:
             stores = [store for store in archive.per_store if store.name in holders]
             failures |= pin_in_stores(stores, snapshot.id, new_pin)
-        elif not dry_run:
+        elif is_written:
             pin_snapshot(archive, snapshot.id, new_pin)
 
     results = {store.name: "pinned" if store.name in holders else "absent" for store in catalog.stores}
@@ -89,7 +96,7 @@ def pin(invocation: Invocation, *, selection: RestorePointOptions, reason: str, 
         stores=_store_documents(results, failures),
     )
     invocation.print_result(document, _pin_page(document))
-    _warn_if_accepted(invocation, catalog, replace(snapshot, pin=new_pin))
+    _warn_if_accepted(invocation, catalog, replace(snapshot, pin=new_pin), is_trusted=is_trusted)
     for name, failure in failures.items():
         advice = (
             f"Until the pin reaches {name}, the snapshot is protected there only by the pin in the other stores. "
@@ -99,10 +106,17 @@ def pin(invocation: Invocation, *, selection: RestorePointOptions, reason: str, 
     return failure_status(failures.values())
 
 
-def _warn_if_accepted(invocation: Invocation, catalog: Catalog, pinned: Snapshot) -> None:
+def _warn_if_accepted(invocation: Invocation, catalog: Catalog, pinned: Snapshot, *, is_trusted: bool) -> None:
     branch = catalog.tree.branch_of.get(pinned.summary.id)
     disputed = catalog.around(pinned.summary.id).timeline.plausible_branches[1:]
-    if branch in disputed and branch.before is not None and pinned.accepts_history:
+    if branch is None or branch not in disputed or branch.before is None or not pinned.accepts_history:
+        return
+    if not is_trusted:
+        invocation.warn(
+            "this pin keeps the snapshot, but does not accept its history, because it is unsigned. To accept the "
+            "history, run the command again with --signing-key FILE."
+        )
+    else:
         invocation.warn(
             hint(
                 f"this pin accepts a new history, so restores no longer offer the data of snapshot {branch.before.id} "

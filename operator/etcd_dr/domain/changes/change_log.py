@@ -271,6 +271,9 @@ class LogSpan:
         if comparison is not None and comparison.stretch == str(self.recording_id):
             # After a mismatch, the span restarts at this snapshot, unless the snapshot is from a restored cluster.
             return comparison.agrees or origin is None or share_history(origin, snapshot)
+        ancestry = snapshot.summary.ancestry
+        if ancestry is not None and ancestry.parent and ancestry.parent < str(self.recording_id) < snapshot.summary.id:
+            return False  # The snapshot does not follow the origin, which is therefore from a copy of the cluster.
         started_at = self.segments[0].name.since
         ended_at = self.segments[-1].name.until
         return (

@@ -84,7 +84,7 @@ def resolve_history(catalog: Catalog, log: ChangeLog, selector: AtRevision) -> R
     logged = {}
     for span in log.without_mismatches(catalog.snapshots).spans:
         if bases := span.bases(catalog.snapshots):
-            logged[bases[0].summary.id] = span.last
+            logged[bases[-1].summary.id] = span.last
 
     def revision_time(snapshots: Sequence[Snapshot]) -> datetime | None:
         restore_point = log.at_revision(selector.revision, snapshots)

@@ -17,7 +17,7 @@ These snapshots are kept regardless of the policy:
 
 A policy can keep the last N snapshots, all snapshots up to a given age, and one snapshot per hour, day, ISO week, month
 or year in the policy's time zone. An empty policy keeps everything. The policy applies separately to each clone, and to
-each side of an open break between histories.
+each side of an open break between histories or of an unconfirmed move.
 
 - Within a period, verified snapshots are preferred, then unverified, then damaged. Ties go to the newest snapshot. Only
   verified snapshots count toward the limit, so repeated failures never cause good snapshots to be deleted.
@@ -253,6 +253,11 @@ def _decide_timeline(
     reserve_for_next: bool = False,
 ) -> list[RetentionDecision]:
     groups = catalog.timeline.split_at_open_breaks()
+    if catalog.timeline.before_move and len(groups) == 1:  # A copy of the disk must not prune the original's snapshots.
+        head = catalog.timeline.head
+        groups = [[], []]
+        for snapshot in catalog.snapshots:
+            groups[catalog.tree.branch_of.get(snapshot.summary.id) is head].append(snapshot)
     decisions = []
     for group in groups:
         reserves = reserve_for_next and group is groups[-1]

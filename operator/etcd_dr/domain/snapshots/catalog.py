@@ -63,7 +63,7 @@ class Attestation(StoredRecord):
     at: AwareDatetime
     by: str
     objects: Mapping[str, Digest]
-    """The SHA-256 of the stored manifest and of each verification result, by name relative to the snapshot's folder."""
+    """The SHA-256 of the stored manifest, of each verification result and of the pin, by name relative to the snapshot's folder."""
 
 
 class ClusterMarker(StoredRecord):
@@ -282,9 +282,15 @@ class Catalog:
             return self.of_clone(self.tree.heads[0].clone)
         return replace(self, snapshots=own, elsewhere=elsewhere, clone=clone)
 
+    @property
+    def depends_on_machines(self) -> bool:
+        """Whether `seen_from` can change the catalog, because there is a clone or an unconfirmed move."""
+        has_moved = any(snapshot.summary.may_be_clone for snapshot in self.snapshots)
+        return bool(self.elsewhere or (has_moved and self.tree.left_behind))
+
     def seen_from(self, members: Sequence[MemberUrls]) -> Catalog:
         """Return the catalog of the cluster or clone on these machines, or this catalog if they are unknown."""
-        head = self.tree.head_on(members) if self.elsewhere or self.tree.left_behind else None
+        head = self.tree.head_on(members) if self.depends_on_machines else None
         if head is None or match_machines(head.tip.manifest.topology, members) is MachineMatch.UNKNOWN:
             return self
         left_behind = tuple(head.snapshots) if head in self.tree.left_behind else ()

@@ -23,3 +23,12 @@ def describe_clone(snapshot: Snapshot) -> str:
         f"snapshot {snapshot.id} is from other machines ({describe_machines(snapshot)}) than the cluster's earlier "
         "snapshots. It counts as a clone's, and is restored by default only on those machines"
     )
+
+
+def describe_move(snapshot: Snapshot) -> str:
+    urls = ", ".join(url for member in snapshot.manifest.topology for url in member.client_urls)
+    return hint(
+        f"the member has a new address ({urls or describe_machines(snapshot)}), and still has its data. Its snapshots "
+        "continue to be the cluster's.",
+        "If it runs a copy of another member's disk instead, give it its own cluster name or store.",
+    )

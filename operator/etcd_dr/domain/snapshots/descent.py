@@ -14,7 +14,6 @@ from enum import IntEnum
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.snapshots.ancestry import Ancestry, Fork, ForkCause, Relation
 from etcd_dr.domain.snapshots.history_tree import HistoryBranch, HistoryTree
-from etcd_dr.domain.snapshots.machines import machine_hosts
 from etcd_dr.domain.snapshots.recovery_facts import RecordedRecovery, RecoveryEnd
 from etcd_dr.domain.snapshots.revision_bump import is_restored, revision_of, share_raft_log, share_restore
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -63,8 +62,9 @@ def decide_ancestry(
     """Return the ancestry to record. `by_recovery` is true if a recovery takes the snapshot."""
     head = tree.head_on(snapshot.manifest.topology)
     moved = _find_moved(snapshot, head, tree, compare, still_runs)
-    if moved is not None and moved.clone is None and not moved.is_disputed and _could_be_copy(snapshot, moved):
-        # A separate history keeps the last snapshot from the old address, in case the original is still in use.
+    is_alone = moved is not None and _count_old_members(moved.tip, snapshot) == 1
+    if moved is not None and is_alone and moved.clone is None and not moved.is_disputed:
+        # A separate history protects the snapshots from the old address, in case the original is still in use.
         move = Fork(cause=ForkCause.CLONE, after=moved.tip.summary.id)
         return _forked(snapshot, follow_history(snapshot, moved, compare), move)
     head = moved or head
@@ -188,13 +188,6 @@ def _continues(earlier: Snapshot, snapshot: Snapshot, compare: CompareWith) -> b
         return True
     was_alone = len(earlier.manifest.topology) == 1
     return was_alone and _judge(earlier, snapshot, compare(earlier)) >= _Descent.SAME_LOG
-
-
-def _could_be_copy(snapshot: Snapshot, moved: HistoryBranch) -> bool:
-    """Return whether the only member is on another host, where it may run a copy of the original's disk."""
-    earlier = moved.tip
-    is_same_host = machine_hosts(earlier.manifest.topology) == machine_hosts(snapshot.manifest.topology)
-    return _count_old_members(earlier, snapshot) == 1 and not is_same_host
 
 
 def _count_old_members(earlier: Snapshot, snapshot: Snapshot) -> int:

@@ -26,7 +26,7 @@ class HistoryBranch:
     - `snapshots` are ordered oldest first, and omit any snapshot that is behind an earlier one.
     - `before` is the best snapshot of `parent` at the time of the fork.
     - `wanted_from` is the first snapshot that shows that the user wants this history.
-    - `established_by` is the snapshot that first showed 30 days of backups, which the next one then confirmed.
+    - `established_by` is the parent of the snapshot that first showed 30 days of backups.
     - `backed_up_for` is how long a history that lacks data had been backed up when its last snapshot was taken.
     """
 
@@ -68,7 +68,9 @@ class HistoryBranch:
     @property
     def is_unconfirmed_move(self) -> bool:
         """Whether the only member has another address now. A copy of its disk looks the same until both are backed up."""
-        return self.fork is not None and self.fork.cause is ForkCause.CLONE and not (self.clone or self.accepted_by)
+        if self.fork is None or self.fork.cause is not ForkCause.CLONE or self.clone or self.accepted_by:
+            return False
+        return not self.snapshots or self.tip.confirmed_at - self.started_at < _ACCEPT_AFTER
 
     def lineage(self) -> Iterator[HistoryBranch]:
         """Yield this history and its ancestors, newest first."""
@@ -100,16 +102,18 @@ class HistoryBranch:
         )
 
     def count_backup_time(self, snapshot: Snapshot, ancestry: Ancestry) -> timedelta:
-        """Update `backed_up_for`, and return the time that both the snapshot and its parent show to have passed."""
+        """Update `backed_up_for`, and return the part of it that does not rest on this snapshot's date alone."""
         if ancestry.parent is None or ancestry.history == snapshot.summary.id:
             return timedelta(0)
         parent_at = SnapshotId.parse(ancestry.parent).taken_at
-        if ancestry.backed_up_seconds is not None and not self.is_inferred:
-            until_parent = timedelta(seconds=ancestry.backed_up_seconds)
-        else:
-            until_parent = min(parent_at, snapshot.taken_at) - self.started_at
-        interval = snapshot.summary.taken_at - parent_at  # It is negative after a fast clock has been corrected.
-        self.backed_up_for = until_parent + max(-_MAX_COUNTED_INTERVAL, min(interval, _MAX_COUNTED_INTERVAL))
+        # The interval is negative after a fast clock has been corrected.
+        interval = max(-_MAX_COUNTED_INTERVAL, min(snapshot.summary.taken_at - parent_at, _MAX_COUNTED_INTERVAL))
+        if ancestry.backed_up_seconds is None or self.is_inferred:
+            # Earlier releases accepted the history with this snapshot, which stays so unless its date is implausible.
+            self.backed_up_for = min(parent_at, snapshot.taken_at) - self.started_at + interval
+            return self.backed_up_for
+        until_parent = timedelta(seconds=ancestry.backed_up_seconds)
+        self.backed_up_for = until_parent + interval
         return min(until_parent, self.backed_up_for)
 
 

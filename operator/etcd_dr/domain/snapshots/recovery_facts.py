@@ -30,6 +30,8 @@ class RecordedRecovery:
     """The ID of the cluster that the recovery creates. It is empty if the platform chooses the ID."""
     is_trusted: bool = True
     """False if the journal lacks a required signature. It then only protects its snapshot."""
+    revision: int | None = None
+    """The revision of the restore point, if it is known."""
 
 
 def merge_recoveries(recoveries: Iterable[RecordedRecovery]) -> tuple[RecordedRecovery, ...]:

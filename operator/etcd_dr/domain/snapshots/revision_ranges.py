@@ -86,12 +86,16 @@ def revision_ranges(
         # The oldest history also stands for its ancestors, whose snapshots are gone.
         after = _last_revision_before(first, written[first.summary.id], branch, source) if ranges else 0
         inherited = after
-        if branch is not None and branch.fork is not None:
+        if source is not None and _has_moved(first, source):
+            inherited = revision_of(first)
+            after = min(source.written.up_to, inherited)
+        elif branch is not None and branch.fork is not None:
             if branch.lacks_data and source is not None and after >= source.written.up_to:
                 inherited = branch.fork.shared_revision or 0  # A revision bump hides which data was restored.
-            if (restored := _restored_by_recovery(branch, tree, snapshots)) is not None:
-                source = ranges.get(tree.branch_of.get(restored.summary.id))
-                inherited = revision_of(restored)
+            recovery = next((entry for entry in tree.recoveries if entry.id == branch.fork.recovery), None)
+            if recovery is not None and recovery.snapshot_id and recovery.revision is not None:
+                source = ranges.get(tree.branch_of.get(recovery.snapshot_id, branch.parent))
+                inherited = recovery.revision
         up_to = max(max(revision_of(snapshot), logged.get(snapshot.summary.id, 0)) for snapshot in own)
         ranges[branch] = RevisionRange(tuple(own), WrittenRevisions(after, up_to), source, inherited)
     return list(ranges.values())
@@ -122,11 +126,13 @@ def _last_revision_before(
     ancestry = first.summary.ancestry
     if fork.cause.is_unintended or (ancestry is not None and ancestry.relation is Relation.FORKS):
         return restored_revision(written, (known for known in map(revision_of, earlier) if known < last))
-    if fork.cause is ForkCause.CLONE and share_raft_log(earlier[-1], first):
-        return last
     return restored_revision(written, map(revision_of, earlier))
 
 
-def _restored_by_recovery(branch: HistoryBranch, tree: HistoryTree, snapshots: Sequence[Snapshot]) -> Snapshot | None:
-    restored_ids = {entry.snapshot_id for entry in tree.recoveries if branch.fork and entry.id == branch.fork.recovery}
-    return next((snapshot for snapshot in snapshots if snapshot.summary.id in restored_ids), None)
+def _has_moved(first: Snapshot, source: RevisionRange) -> bool:
+    """Return whether the cluster of `source` continues at another address, with all of its data."""
+    ancestry = first.summary.ancestry
+    if ancestry is None or ancestry.fork is None or ancestry.fork.cause is not ForkCause.CLONE:
+        return False
+    last = source.snapshots[-1]
+    return ancestry.relation is not Relation.FORKS and last.order < first.order and share_raft_log(last, first)

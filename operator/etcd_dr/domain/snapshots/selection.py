@@ -435,6 +435,11 @@ def _timeline_notes(catalog: Catalog, selected: Snapshot, until: datetime | None
     if until is None and not catalog.is_located:
         for clone in catalog.possible_moves:
             yield f"skipped the newer snapshot {clone.tip.id}, which is from a clone on {describe_machines(clone.tip)}"
+    if catalog.left_behind and selected.order > catalog.left_behind[-1].order:
+        yield (
+            f"snapshot {selected.id} is from another address than the running member has, so it may be from a copy of "
+            f"that member. The last snapshot from the member's address is {catalog.left_behind[-1].id}"
+        )
     newest = catalog.newest
     is_skipped = until is None and newest is not None and newest is not selected and catalog.has_cluster_data(newest)
     if newest is not None and is_skipped and newest.summary.is_safety_snapshot:

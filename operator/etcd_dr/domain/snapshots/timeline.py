@@ -197,7 +197,8 @@ class Timeline:
         return set(back_to_accepted_loss())
 
     @cached_property
-    def _before_move(self) -> list[HistoryBranch]:
+    def before_move(self) -> list[HistoryBranch]:
+        """The histories at the member's earlier addresses, while it is unconfirmed that it has moved."""
         return self.tree.left_behind if self.head is self.tree.current() else []
 
     def _is_regular(self, snapshot: Snapshot) -> bool:
@@ -205,7 +206,7 @@ class Timeline:
 
     def _is_current(self, snapshot: Snapshot) -> bool:
         if (branch := self.tree.branch_of.get(snapshot.summary.id)) is not None:
-            return branch in self.plausible_branches or branch in self._before_move
+            return branch in self.plausible_branches or branch in self.before_move
         oldest = next(iter(self.plausible_branches), None)
         return oldest is None or oldest.parent is None or snapshot.order >= oldest.snapshots[0].order
 

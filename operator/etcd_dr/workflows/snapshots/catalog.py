@@ -157,7 +157,7 @@ def read_catalog(
 
 
 def _of_running_cluster(archive: Archive, catalog: Catalog) -> Catalog:
-    return catalog.seen_from(archive.list_members()) if catalog.elsewhere else catalog
+    return catalog.seen_from(archive.list_members()) if catalog.depends_on_machines else catalog
 
 
 def _with_archive_hint(error: StoreError, newest: SnapshotFolder) -> StoreError:

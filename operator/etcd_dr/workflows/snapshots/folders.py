@@ -199,7 +199,7 @@ class FolderReader:
         snapshot = Snapshot.of(
             manifest,
             tuple(sorted(verifications.results, key=lambda verification: verification.at)),
-            self._read_pin(folder),
+            self._read_pin(folder, attestation),
             self._data_state(folder, manifest),
             manifest.finished_at - self._corrected_time(manifest.finished_at, folder.manifest),
         )
@@ -296,7 +296,7 @@ class FolderReader:
         # A passed result is listed only with an untrusted snapshot, so that the user can review it.
         return verification.replace(expects=None), False
 
-    def _read_pin(self, folder: SnapshotFolder) -> Pin | None:
+    def _read_pin(self, folder: SnapshotFolder, attestation: TrustedAttestation | None) -> Pin | None:
         if (stored := folder.find(PIN_NAME)) is None:
             return None
         successors = [
@@ -312,7 +312,8 @@ class FolderReader:
                 stored = max(stored, *successors, key=lambda entry: entry.modified_at)
             else:
                 loaded = self.records.read(stored, Pin, can_change=True)
-            pin = loaded.record
+            is_attested = attestation is not None and attestation.signature_for(loaded).is_acceptable
+            pin = loaded.unverified if is_attested else loaded.record
         except ObjectMissing:
             return None
         except _READ_ERRORS as error:

@@ -28,6 +28,7 @@ _ENDS = {"aborted": RecoveryEnd.ABORTED, "finished": RecoveryEnd.FINISHED}
 class _PlannedSource(StoredRecord):
     kind: str
     name: str
+    revision: int | None = None
 
 
 class _PlannedCluster(StoredRecord):
@@ -97,6 +98,7 @@ def _try_read(archive: Archive, recovery_id: str) -> RecordedRecovery | None:
             snapshot_id=plan.source.name if plan.source.kind == "snapshot" else "",
             cluster_id=plan.expected.cluster_id if plan.expected is not None else "",
             is_trusted=entry is not None,
+            revision=plan.source.revision,
         )
     if end is not RecoveryEnd.UNFINISHED:
         ended[recovery_id] = recovery

@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.layout import MANIFEST_NAME, VERIFICATIONS_FOLDER, SnapshotId
+from etcd_dr.domain.layout import MANIFEST_NAME, PIN_NAME, VERIFICATIONS_FOLDER, SnapshotId
 from etcd_dr.domain.signatures import SIGNATURE_NOT_CHECKED, SignatureCheck, SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Attestation, Catalog, RemovedSnapshot
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, Manifest
@@ -128,7 +128,7 @@ def _digest_records(snapshot: Snapshot, archive: Archive) -> Mapping[str, Digest
     digests = {}
     for stored in archive.store.list(folder):
         name = stored.key.removeprefix(folder)
-        if name != MANIFEST_NAME and not name.startswith(VERIFICATIONS_FOLDER):
+        if name not in (MANIFEST_NAME, PIN_NAME) and not name.startswith(VERIFICATIONS_FOLDER):
             continue
         body = archive.store.get(stored.key, limit_bytes=MAX_MANIFEST_BYTES)
         digests[name] = Digest.of_sha256(hashlib.sha256(body).digest())

@@ -37,7 +37,7 @@ from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.snapshots.ancestry import Relation
-from etcd_dr.domain.snapshots.clones import CLONE_HINT, describe_clone
+from etcd_dr.domain.snapshots.clones import CLONE_HINT, describe_clone, describe_move
 from etcd_dr.domain.snapshots.key_files import find_key_file_problem
 from etcd_dr.domain.snapshots.manifest import ControlPlaneFilesFacts, KeyFileTrial, Manifest, SourceFacts
 from etcd_dr.domain.snapshots.member_choice import MemberChoice, RankedMember, choose_member, no_candidate_error
@@ -533,6 +533,10 @@ class _SnapshotRun:
         if snapshot.summary.is_clone:
             self.warnings.append(hint(f"{describe_clone(snapshot)}.", CLONE_HINT))
             return
+        ancestry = snapshot.summary.ancestry
+        is_first = ancestry is not None and ancestry.history == snapshot.summary.id
+        if is_first and snapshot.summary.may_be_clone and not snapshot.summary.is_confirmed:
+            self.warnings.append(describe_move(snapshot))
         self.warnings += self.claim_warnings
         if (parent := snapshot.summary.diverges_from) is not None:
             problem = f"this snapshot lacks data that is in snapshot {parent} or its change log. Check the cluster:"

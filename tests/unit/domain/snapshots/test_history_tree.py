@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from etcd_dr.domain.snapshots.ancestry import Ancestry, Fork, ForkCause
 from etcd_dr.domain.snapshots.recovery_facts import RecordedRecovery, RecoveryEnd
+from etcd_dr.domain.snapshots.selection import AtRevision, select
 from etcd_dr.domain.snapshots.timeline import build_timeline
 from etcd_dr.domain.snapshots.tree_reader import read_tree
-from fakes.catalog import snapshot, utc_time, with_manifest
+from fakes.catalog import catalog_of, snapshot, utc_time, with_manifest
 
 
 def start(day, *, after=None, cause=ForkCause.RESTORE, recovery=None):
@@ -73,3 +76,17 @@ def test_no_snapshot_is_relevant_without_a_current_history():
 
     assert not timeline.is_irrelevant(ROOT)
     assert type(timeline)(timeline.snapshots, timeline.tree, head=None).is_irrelevant(ROOT)
+
+
+def test_a_revision_after_a_rollback_never_selects_the_discarded_writes():
+    """The restored snapshot, at revision 200, has been pruned."""
+    oldest = snapshot("2026-08-09", revision=100, entries=110)
+    safety = snapshot("2026-08-11", revision=300, entries=320)
+    first = snapshot("2026-08-12", revision=1_000_350, entries=60)
+    fork = Fork(cause=ForkCause.RESTORE, after=str(safety.id), recovery="r1")
+    restored = with_manifest(first, ancestry=Ancestry(history=str(first.id), fork=fork))
+    rollback = RecordedRecovery("r1", RecoveryEnd.FINISHED, first.taken_at, str(ROOT.id), revision=200)
+
+    catalog = replace(catalog_of(oldest, safety, restored), recoveries=(rollback,))
+
+    assert select(catalog, AtRevision(1_000_320)).snapshot == oldest

@@ -213,9 +213,9 @@ def test_resolving_a_loss(later: Snapshot, *, is_resolved: bool) -> None:
 
 
 @pytest.mark.parametrize(
-    ("hours", "is_resolved"), [((MONTH, MONTH + 1), False), ((MONTH + 1, MONTH + 2), True), ((13 * MONTH, 3), False)]
+    ("hours", "is_resolved"), [((MONTH - 1, MONTH), False), ((24 * 28, 24 * 35), True), ((13 * MONTH, 3), False)]
 )
-def test_two_snapshots_must_show_30_days_of_backups(hours: tuple[int, int], is_resolved: bool) -> None:
+def test_the_last_interval_counts_for_at_most_a_week(hours: tuple[int, int], is_resolved: bool) -> None:
     """The snapshots record no ancestry, like those of earlier releases."""
     catalog = catalog_of(LAST_GOOD, after_reset(1), *sorted(map(after_reset, hours), key=lambda s: s.order))
 
