@@ -109,7 +109,7 @@ class HistoryBranch:
         # The interval is negative after a fast clock has been corrected.
         interval = max(-_MAX_COUNTED_INTERVAL, min(snapshot.summary.taken_at - parent_at, _MAX_COUNTED_INTERVAL))
         if ancestry.backed_up_seconds is None or self.is_inferred:
-            # Earlier releases accepted the history with this snapshot, which stays so unless its date is implausible.
+            # Earlier releases accepted the history with one snapshot. Keep that result unless its date is implausible.
             self.backed_up_for = min(parent_at, snapshot.taken_at) - self.started_at + interval
             return self.backed_up_for
         until_parent = timedelta(seconds=ancestry.backed_up_seconds)

@@ -83,7 +83,7 @@ def revision_ranges(
     for branch, own in _group_by_history(tree, snapshots).items():
         first = own[0]
         source = ranges.get(branch.parent) if branch is not None else None
-        # The oldest history also stands for its ancestors, whose snapshots are gone.
+        # The oldest history also represents its ancestors, whose snapshots were pruned.
         after = _last_revision_before(first, written[first.summary.id], branch, source) if ranges else 0
         inherited = after
         if source is not None and _has_moved(first, source):

@@ -57,7 +57,7 @@ class EffectGroup(_ImpactRecord):
 
 
 class WithheldObjects(_ImpactRecord):
-    """What remains of the lists of objects in a record that must not name them."""
+    """A summary that replaces the lists of objects in a record without object names."""
 
     edits: int = Field(description="the number of changes to the restored data")
     destroyed_digest: str = Field(description="a digest of the list of objects whose data outside etcd is deleted")

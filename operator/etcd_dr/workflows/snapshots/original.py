@@ -28,7 +28,7 @@ def is_original_running(stored: Snapshot, *, new: Manifest, connector: EtcdConne
 
 
 def _may_contact(url: str, new: Manifest) -> bool:
-    """The URL is from the store. It gets the credentials only if TLS or the live member list confirms its host."""
+    """A URL from the store receives the credentials only if TLS or the live member list confirms its host."""
     live_urls = (url for member in new.topology for url in (*member.peer_urls, *member.client_urls))
     try:
         live_hosts = {url_host_port(live_url)[0] for live_url in live_urls}

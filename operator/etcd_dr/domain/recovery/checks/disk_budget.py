@@ -159,8 +159,8 @@ def etcd_reserve_bytes(disk: DiskSpace | None, reports: Iterable[NodeReport | No
 def safety_copy_reserve_bytes(preflight: steps.PreflightStep, disk: DiskSpace | None, *, is_used_by_etcd: bool) -> int:
     """Return the space that must remain free in the state directory after the old data has been copied to it.
 
-    The copies are optional, so they leave room for another recovery. On etcd's disk, that room also lets the database
-    grow and be defragmented.
+    The copies are optional, so they leave disk space for another recovery. On etcd's disk, that space also lets the
+    database grow and be defragmented.
     """
     reserved_bytes = MARGIN_BYTES + preflight.local_bytes_needed
     if is_used_by_etcd and disk is not None:
