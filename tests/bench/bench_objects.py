@@ -29,8 +29,9 @@ from bench.processor_time import child_cpu_seconds
 from bench.programs import precompile
 from bench.rounds import format_ratio
 from etcd_dr.adapters.programs import free_ports, start_child
-from etcd_dr.boltdb.extending import extend_database, truncate_after_pages
+from etcd_dr.boltdb.extending import extend_database
 from etcd_dr.boltdb.records import NewRecords
+from etcd_dr.boltdb.transactions import truncate_after_pages
 from etcd_dr.domain.changes.payload import PayloadWriter, parse_payload
 from etcd_dr.domain.protobuf import encode_field
 from real.peers.local_cluster import EtcdBinaries, preferred_etcd_binaries

@@ -166,15 +166,6 @@ def extend_database(
             ) from error
 
 
-def truncate_after_pages(path: Path) -> None:
-    """Truncate the file after its last page, removing the snapshot checksum or the space that etcd preallocated."""
-    with path.open("rb") as file:
-        size = path.stat().st_size
-        meta = read_meta(memoryview(file.read(HEAD_BYTES)), data_size=size, findings=Findings())
-    if meta is not None:  # Otherwise, the next reader reports the damage.
-        os.truncate(path, min(size, meta.high_water * meta.page_size))
-
-
 class _DatabaseAppender:
     """Appends pages to a database, allocating them sequentially from its high-water mark."""
 

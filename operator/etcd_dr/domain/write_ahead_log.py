@@ -9,30 +9,34 @@
   Index = 1 (raft.proto, record.proto).
 - A new leader may reuse the indexes of uncommitted entries. The later entry then takes precedence (wal.go, ReadAll).
 
-Parsing stops at the first invalid record. If a file was copied while etcd was writing it, its last record may be
-incomplete.
+`parse_wal_file` stops at the first invalid record, as etcd does. If a file was copied while etcd was writing it, its
+last record may be incomplete.
 """
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from crc32c import crc32c
 
-from etcd_dr.domain.protobuf import MalformedProtobuf, iter_fields
+from etcd_dr.domain.protobuf import MalformedProtobuf, encode_field, iter_fields
 
 _LENGTH = struct.Struct("<Q")
 _SIZE_MASK = (1 << 56) - 1
 _SHIFTS = range(7, 70, 7)
 _UINT64_MASK = (1 << 64) - 1
-_METADATA = 1
-_ENTRY = 2
-_STATE = 3
+METADATA_RECORD = 1
+ENTRY_RECORD = 2
+STATE_RECORD = 3
 _CHECKSUM = 4
-_SNAPSHOT = 5
+SNAPSHOT_RECORD = 5
 WAL_HEAD_BYTES = 4096
+_RECORD_START = re.compile(rb"\0\0\0[\0\x81-\x87]\x08[\x01-\x05]\x10")
+"""Matches the upper half of a frame's length, followed by the record's type and the tag of its checksum."""
 
 
 FieldSpan = tuple[int, int, int]
@@ -135,30 +139,80 @@ class ParsedWalFile:
         return next((value for number, value, _ in locate_fields(raw, *self.last_entry) if number == 2), None)
 
 
-def parse_wal_file(raw: bytes) -> ParsedWalFile:
-    wal_file = ParsedWalFile()
-    offset = 0
-    checksum = 0
+class WalUnreadable(ValueError): ...
+
+
+class InvalidWalRecord(WalUnreadable):
+    def __init__(self, message: str, *, offset: int) -> None:
+        super().__init__(message)
+        self.offset = offset
+
+
+class WalCursor(NamedTuple):
+    """The offset of a record, and the checksum of the record before it."""
+
+    offset: int = 0
+    checksum: int = 0
+
+
+WalRecord = tuple[int, int, int, int, int]
+"""A record's type, the start and end offsets of its data, and the `WalCursor` fields of the next record."""
+
+
+def iter_wal_records(raw: bytes, cursor: WalCursor = WalCursor()) -> Iterator[WalRecord]:  # noqa: B008 - immutable
+    """Yield the verified records up to the first empty frame. Raises InvalidWalRecord at the first damaged record."""
+    offset, checksum = cursor
     view = memoryview(raw)
     last_frame_offset = len(raw) - _LENGTH.size
     while offset <= last_frame_offset:
         (frame,) = _LENGTH.unpack_from(raw, offset)
         size = frame & _SIZE_MASK
         if not size:
-            break  # The rest of the file is preallocated space.
+            return  # The rest of the file is preallocated space.
         start = offset + _LENGTH.size
-        end = start + size
-        offset = _frame_end(frame, start)
         try:
-            kind, stored_crc, data_start, data_end = _parse_record(raw, start, end)
-            checksum = stored_crc if kind == _CHECKSUM else crc32c(view[data_start:data_end], checksum)
-            if stored_crc == checksum:
-                _add_record(wal_file, raw, kind, data_start, data_end)
-                continue
-            wal_file.problem = f"checksum mismatch in the record at byte {start - _LENGTH.size}"
+            kind, stored_crc, data_start, data_end = _parse_record(raw, start, start + size)
         except (MalformedProtobuf, IndexError) as error:
-            wal_file.problem = f"invalid record at byte {start - _LENGTH.size}: {error}"
-        break
+            raise InvalidWalRecord(f"invalid record at byte {offset}: {error}", offset=offset) from error
+        checksum = stored_crc if kind == _CHECKSUM else crc32c(view[data_start:data_end], checksum)
+        if stored_crc != checksum:
+            raise InvalidWalRecord(f"checksum mismatch in the record at byte {offset}", offset=offset)
+        offset = _frame_end(frame, start)
+        yield kind, data_start, data_end, offset, checksum
+
+
+def find_intact_record(raw: bytes, *, after: int) -> WalCursor | None:
+    """Return the first record after a damaged offset that matches the checksum stored in the record before it."""
+    for match in _RECORD_START.finditer(raw, after + _LENGTH.size):
+        start = match.start() + _LENGTH.size // 2
+        if start % _LENGTH.size:
+            continue
+        (frame,) = _LENGTH.unpack_from(raw, start - _LENGTH.size)
+        try:
+            cursor = WalCursor(_frame_end(frame, start), _parse_record(raw, start, start + (frame & _SIZE_MASK))[1])
+            if next(iter_wal_records(raw, cursor), None) is not None:
+                return cursor
+        except (MalformedProtobuf, IndexError, InvalidWalRecord):
+            continue
+    return None
+
+
+def encode_wal_record(kind: int, data: bytes, *, checksum: int) -> tuple[bytes, int]:
+    """Return the frame of a record that follows one with the given checksum, and the record's own checksum."""
+    checksum = crc32c(data, checksum)
+    record = encode_field(1, kind) + encode_field(2, checksum) + encode_field(3, data)
+    padding = -len(record) % _LENGTH.size
+    length = len(record) | ((0x80 | padding) << 56 if padding else 0)
+    return _LENGTH.pack(length) + record + bytes(padding), checksum
+
+
+def parse_wal_file(raw: bytes) -> ParsedWalFile:
+    wal_file = ParsedWalFile()
+    try:
+        for kind, data_start, data_end, _, _ in iter_wal_records(raw):
+            _add_record(wal_file, raw, kind, data_start, data_end)
+    except (InvalidWalRecord, MalformedProtobuf) as error:
+        wal_file.problem = str(error)
     return wal_file
 
 
@@ -187,14 +241,14 @@ def _parse_record(raw: bytes, start: int, end: int) -> tuple[int, int, int, int]
 
 
 def _add_record(wal_file: ParsedWalFile, raw: bytes, kind: int, data_start: int, data_end: int) -> None:
-    if kind == _ENTRY:
+    if kind == ENTRY_RECORD:
         wal_file.entries.append(_parse_entry(raw, data_start, data_end))
         wal_file.last_entry = (data_start, data_end)
-    elif kind == _STATE:
+    elif kind == STATE_RECORD:
         wal_file.commit = max(
             wal_file.commit, *(value for number, value, _ in locate_fields(raw, data_start, data_end) if number == 3), 0
         )
-    elif kind == _SNAPSHOT:
+    elif kind == SNAPSHOT_RECORD:
         index = max((value for number, value, _ in locate_fields(raw, data_start, data_end) if number == 1), default=0)
         wal_file.snapshot_index = max(wal_file.snapshot_index, index)
         wal_file.is_restored |= index > 0 and all(start < 0 for _, start, _ in wal_file.entries)
@@ -214,9 +268,6 @@ def _parse_entry(raw: bytes, data_start: int, data_end: int) -> tuple[int, int, 
     return (index, start, end) if entry_type == 0 else (index, -1, -1)
 
 
-class WalUnreadable(ValueError): ...
-
-
 @dataclass(frozen=True, slots=True)
 class WalIdentity:
     member_id: int
@@ -230,7 +281,7 @@ def is_first_wal(name: str) -> bool:
 def read_wal_identity(head: bytes) -> WalIdentity:
     """Read the member and cluster IDs from the first `WAL_HEAD_BYTES` of a WAL file, or raise WalUnreadable."""
     for kind, data, _ in _head_records(head):
-        if kind == _METADATA:
+        if kind == METADATA_RECORD:
             return _parse_identity(data)
     raise WalUnreadable("the metadata record is missing at the start of the file")
 
@@ -245,7 +296,7 @@ def has_wal_entries(head: bytes) -> bool:
     except WalUnreadable:  # A record is damaged or extends beyond `head`.
         return True
     rest = head[records[-1][2] :] if records else b""
-    return any(kind == _ENTRY for kind, _, _ in records) or not rest or any(rest)
+    return any(kind == ENTRY_RECORD for kind, _, _ in records) or not rest or any(rest)
 
 
 def _head_records(head: bytes) -> Iterator[tuple[int, bytes, int]]:

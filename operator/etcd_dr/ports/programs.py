@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
@@ -123,6 +123,29 @@ class MemberHost(Protocol):
 
         The etcd process never outlives the current process. If etcd fails to start, this method raises
         MemberUnreachable or MemberTimeout with the last lines of etcd's log. It can also raise ToolMissing or
+        Cancelled.
+        """
+
+
+class LogReplayer(Protocol):
+    """Lets a real etcd apply the requests of a write-ahead log to a copy of a database."""
+
+    def replay(
+        self,
+        base: Path | None,
+        requests: Iterable[bytes],
+        *,
+        directory: Path,
+        server: EtcdVersion | None,
+        cancellation: Cancellation,
+    ) -> Path:
+        """Return a database that has the data of `base` and the effect of each request, and no other change of its keys.
+
+        `base` must be intact, and is not modified. None stands for an empty database. `requests` are encoded
+        InternalRaftRequests that do not refer to the members. The result is created under `directory`, which must
+        not exist. It has a temporary member list and Raft index, and no trailing checksum.
+
+        etcd cannot reach any other process. Raises ToolMissing, ToolFailed, SnapshotDamaged, LocalStorageFull or
         Cancelled.
         """
 

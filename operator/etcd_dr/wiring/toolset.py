@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from etcd_dr.domain.snapshots.keys import AvailableKeys
     from etcd_dr.ports.encryption_at_rest import ConfiguredKeys
     from etcd_dr.ports.keys import KeyClient
-    from etcd_dr.ports.programs import EtcdPrograms, MemberHost, Restorer
+    from etcd_dr.ports.programs import EtcdPrograms, LogReplayer, MemberHost, Restorer
     from etcd_dr.workflows.control_plane_files import ControlPlaneFileRequest
     from etcd_dr.workflows.external_backups.scan import BackupScanRequest
     from etcd_dr.workflows.snapshots.attempt import MemberGuard
@@ -165,6 +165,12 @@ class ConfiguredToolset:
         from etcd_dr.adapters.restorer import EtcdutlRestorer
 
         return EtcdutlRestorer(self.programs)
+
+    @cached_property
+    def replayer(self) -> LogReplayer:
+        from etcd_dr.adapters.log_replayer import EtcdLogReplayer
+
+        return EtcdLogReplayer(self.programs, self.restorer)
 
     @cached_property
     def host(self) -> MemberHost:

@@ -14,10 +14,11 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from etcd_dr import boltdb
-from etcd_dr.boltdb.extending import extend_database, truncate_after_pages
+from etcd_dr.boltdb.extending import extend_database
 from etcd_dr.boltdb.peek import open_buckets
 from etcd_dr.boltdb.records import NewRecords, OldRecords, leases_in_use, plan_compaction
 from etcd_dr.boltdb.source import open_source
+from etcd_dr.boltdb.transactions import truncate_after_pages
 from etcd_dr.domain.changes.payload import ChangeBatch, revision_key
 from etcd_dr.domain.protobuf import encode_field, parse_protobuf, to_int64
 from etcd_dr.errors import SnapshotDamaged

@@ -28,9 +28,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 from etcd_dr import boltdb
-from etcd_dr.boltdb.extending import extend_database, truncate_after_pages
+from etcd_dr.boltdb.extending import extend_database
 from etcd_dr.boltdb.records import CompactionPlan, NewRecords, OldRecords, RecordRows, leases_in_use, plan_compaction
 from etcd_dr.boltdb.source import open_source
+from etcd_dr.boltdb.transactions import truncate_after_pages
 from etcd_dr.concurrency import DaemonThreadPool
 from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
 from etcd_dr.domain.changes.payload import revision_key

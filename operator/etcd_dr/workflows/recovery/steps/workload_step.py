@@ -19,8 +19,9 @@ from pathlib import Path
 from pydantic import TypeAdapter
 
 from etcd_dr import boltdb
-from etcd_dr.boltdb.extending import extend_database, truncate_after_pages
+from etcd_dr.boltdb.extending import extend_database
 from etcd_dr.boltdb.records import NewRecords
+from etcd_dr.boltdb.transactions import truncate_after_pages
 from etcd_dr.domain.changes.payload import ChangeBatch, PayloadWriter, parse_payload
 from etcd_dr.domain.clients.summary import MANUAL
 from etcd_dr.domain.database import KeyVersion, lease_record

@@ -1,0 +1,54 @@
+"""Selects one of the two transactions that a copy of a database describes.
+
+bbolt writes a transaction to unused pages, and then overwrites the older of its two meta pages. The previous
+transaction therefore stays readable until the next one reuses its pages (tx.go, Commit).
+"""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+from pathlib import Path
+
+from etcd_dr.boltdb.findings import Findings
+from etcd_dr.boltdb.single_pages import HEAD_BYTES, META_FLAG, PAGE_HEADER, read_meta
+
+
+@dataclass(frozen=True, slots=True)
+class Transaction:
+    """`page` is the transaction's meta page, without its header."""
+
+    id: int
+    page: bytes
+
+
+def list_transactions(path: Path) -> list[Transaction]:
+    """Return the transactions whose meta pages are valid, newest first."""
+    with path.open("rb") as file:
+        head = file.read(HEAD_BYTES)
+    newest = read_meta(memoryview(head), data_size=len(head), findings=Findings())
+    if newest is None:
+        return []
+    size = newest.page_size
+    transactions = {}
+    for page in (head[:size], head[size : 2 * size]):
+        meta = read_meta(memoryview(page * 2), data_size=2 * size, findings=Findings()) if len(page) == size else None
+        if meta is not None:
+            transactions[meta.txid] = Transaction(meta.txid, page[PAGE_HEADER.size :])
+    return [transactions[txid] for txid in sorted(transactions, reverse=True)]
+
+
+def select_transaction(path: Path, transaction: Transaction) -> None:
+    """Write a transaction to both meta pages, so that every reader uses it. No other page is changed."""
+    with path.open("r+b") as file:
+        for number in (0, 1):
+            file.write(PAGE_HEADER.pack(number, META_FLAG, 0, 0) + transaction.page)
+
+
+def truncate_after_pages(path: Path) -> None:
+    """Truncate the file after its last page, removing the snapshot checksum or the space that etcd preallocated."""
+    with path.open("rb") as file:
+        size = path.stat().st_size
+        meta = read_meta(memoryview(file.read(HEAD_BYTES)), data_size=size, findings=Findings())
+    if meta is not None:  # Otherwise, the next reader reports the damage.
+        os.truncate(path, min(size, meta.high_water * meta.page_size))

@@ -1,0 +1,68 @@
+"""The result of combining a member's database with its write-ahead log (WAL)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum
+
+from etcd_dr.domain.database import DatabaseStatus
+from etcd_dr.domain.text import format_count
+from etcd_dr.domain.wal_position import WalPosition
+
+
+class BaseState(Enum):
+    """The state of a database from which a replay starts."""
+
+    DATABASE = "the database"
+    PREVIOUS_TRANSACTION = "the previous transaction of the database"
+    EMPTY = "an empty database"
+    SNAPSHOT = "snapshot"
+
+
+@dataclass(frozen=True, slots=True)
+class WalReplay:
+    """The newest state that a member's files yield.
+
+    Attributes:
+        wal: How far the readable entries of the WAL reach. Its `problem` is set if later entries may be missing.
+        status: The verified result, or None if no complete state can be built. Its applied index and term are those of
+            the last entry that it includes.
+        base: The state from which the result was built.
+        snapshot_id: The stored snapshot that served as the base, if any.
+        added_revisions: The number of revisions that the WAL has added to the base.
+        damage: Why the last transaction of the member's database is unusable, or an empty string.
+        obstacle: Why the WAL was not replayed to its end, or an empty string.
+    """
+
+    wal: WalPosition
+    status: DatabaseStatus | None = None
+    base: BaseState = BaseState.DATABASE
+    snapshot_id: str = ""
+    added_revisions: int = 0
+    damage: str = ""
+    obstacle: str = ""
+
+    @property
+    def applied_index(self) -> int:
+        return (self.status.consistent_index or 0) if self.status is not None else 0
+
+    @property
+    def remaining_writes(self) -> int:
+        """An upper bound on the writes in the WAL that the result lacks."""
+        return self.wal.writes_after(self.applied_index)
+
+    @property
+    def is_database_alone(self) -> bool:
+        return self.base is BaseState.DATABASE and not self.added_revisions
+
+    @property
+    def origin(self) -> str:
+        """A phrase such as "the database and 3 later revisions from the WAL"."""
+        if self.base is BaseState.EMPTY:
+            return "the WAL alone"
+        base = f"{self.base.value} {self.snapshot_id}".strip()
+        return (
+            f"{base} and {format_count(self.added_revisions, 'later revision')} from the WAL"
+            if self.added_revisions
+            else base
+        )

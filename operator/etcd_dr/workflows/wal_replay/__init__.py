@@ -1,0 +1,1 @@
+"""Combines a member's database with its write-ahead log (WAL)."""

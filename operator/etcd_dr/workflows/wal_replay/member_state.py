@@ -1,0 +1,431 @@
+"""Builds the newest complete state from a member's files, in a scratch directory. The files are only read.
+
+1. Find a base: an intact database that the WAL continues. The candidates are the last transaction of the member's
+   database, its previous transaction, an empty database, and a stored snapshot, in that order.
+2. Decide how far the WAL may be replayed (`domain/wal_replay/commitment.py`).
+3. Let etcd replay those entries.
+4. Verify the result like a snapshot, and compare its newest records with the WAL.
+
+If the WAL cannot be replayed, the result is the member's intact database, if it has one.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from itertools import islice
+from pathlib import Path
+from typing import Protocol
+
+from etcd_dr import boltdb
+from etcd_dr.boltdb.all_versions import iter_all_versions
+from etcd_dr.boltdb.peek import peek
+from etcd_dr.boltdb.single_pages import PeekFailed
+from etcd_dr.boltdb.transactions import Transaction, list_transactions, select_transaction, truncate_after_pages
+from etcd_dr.domain.database import DatabaseStatus
+from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.members.member_records import SNAPSHOT_NAME
+from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
+from etcd_dr.domain.wal_position import WalPosition
+from etcd_dr.domain.wal_replay.cluster_records import ClusterRecords, is_data_request
+from etcd_dr.domain.wal_replay.commitment import committed_index, majority_index
+from etcd_dr.domain.wal_replay.log_match import COMPARED_ENTRIES, COMPARED_RECORDS, ComparedRecord, LogMatch, match_log
+from etcd_dr.domain.wal_replay.raft_log import EntryId, LogSection, RaftLog
+from etcd_dr.domain.wal_replay.result import BaseState, WalReplay
+from etcd_dr.domain.write_ahead_log import WalUnreadable, is_first_wal
+from etcd_dr.errors import (
+    Cancelled,
+    EtcdDrError,
+    FileUnreadable,
+    LocalStorageFull,
+    NodeFault,
+    SnapshotDamaged,
+    ToolFailed,
+    ToolMissing,
+)
+from etcd_dr.hints import hint
+from etcd_dr.ports.context import Context
+from etcd_dr.ports.programs import LogReplayer
+
+_MAX_STORED_BASES = 3
+_READ_ERRORS = (NodeFault, FileUnreadable)
+
+
+class ReplayDependencies(Protocol):
+    @property
+    def context(self) -> Context: ...
+
+    @property
+    def replayer(self) -> LogReplayer: ...
+
+
+@dataclass(frozen=True, slots=True)
+class MemberFileAccess:
+    """Access to a member's files. A NodeFault or FileUnreadable from a callback marks only that file as unreadable.
+
+    Attributes:
+        copy_database: Writes `snap/db` to a new file. It is None if the member has no database.
+        file_names: The names of the `.wal` and `.snap` files.
+        read_wal: Returns a complete WAL file, including any data after a block of zeros.
+        version: The member's etcd version. By default, it is read from the files.
+    """
+
+    copy_database: Callable[[Path], object] | None
+    file_names: Sequence[str]
+    read_wal: Callable[[str], bytes]
+    version: EtcdVersion | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class StoredBase:
+    """A stored snapshot that the WAL may continue. `download` writes it to a new file."""
+
+    id: str
+    applied_index: int
+    download: Callable[[Path], object]
+
+
+@dataclass(frozen=True, slots=True)
+class OtherEvidence:
+    """The information that is not in the member's own files.
+
+    Attributes:
+        peers: The WAL positions of the other members of the same cluster, by member ID.
+        committed: Entries that are known to be committed.
+        snapshots: The snapshots to try if the member's database is unusable, newest first.
+    """
+
+    peers: Mapping[int, WalPosition] = field(default_factory=dict)
+    committed: Sequence[EntryId] = ()
+    snapshots: Sequence[StoredBase] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class MemberState:
+    """`path` is a verified database without a trailing checksum, or None if `replay` has no status."""
+
+    replay: WalReplay
+    path: Path | None = None
+
+
+def build_member_state(
+    source: MemberFileAccess, evidence: OtherEvidence, *, directory: Path, dependencies: ReplayDependencies
+) -> MemberState:
+    """Build the member's newest state in an empty directory, which needs space for two copies of the database.
+
+    Damage is reported in the result. Raises the error of `copy_database` if no state can be built without that file.
+    """
+    try:
+        return _StateBuilder(source, evidence, directory, dependencies).build()
+    except WalUnreadable as error:
+        raise FileUnreadable(f"cannot read the WAL: {error}", next_step="Run the command again.") from error
+
+
+@dataclass(frozen=True, slots=True)
+class _Base:
+    """An intact state of a database. `path` and `status` are None for the empty database."""
+
+    kind: BaseState
+    path: Path | None = None
+    status: DatabaseStatus | None = None
+    transaction: Transaction | None = None
+    snapshot_id: str = ""
+
+    @property
+    def index(self) -> int:
+        return (self.status.consistent_index or 0) if self.status is not None else 0
+
+    @property
+    def revision(self) -> int:
+        return self.status.current_revision if self.status is not None else INITIAL_REVISION
+
+    def cluster_records(self) -> ClusterRecords:
+        if self.status is None:
+            return ClusterRecords()
+        members = {member.id: member for member in self.status.stored_members().corrected}
+        return ClusterRecords(members, set(self.status.removed_member_ids), self.status.cluster_version)
+
+
+@dataclass(frozen=True, slots=True)
+class _Route:
+    """A base and the entries to replay on it. `section` is None if the WAL does not continue the base."""
+
+    base: _Base
+    match: LogMatch
+    section: LogSection | None
+    last_index: int
+
+    @property
+    def rank(self) -> tuple[bool, int, bool, int]:
+        """A sort key. If the log has writes that a base may lack, an older base is safer, because it replays them."""
+        is_doubtful = self.match.has_unexplained_writes
+        return not self.match.conflict, self.last_index, not is_doubtful, self.base.index * (-1 if is_doubtful else 1)
+
+
+class _StateBuilder:
+    def __init__(
+        self, source: MemberFileAccess, evidence: OtherEvidence, directory: Path, dependencies: ReplayDependencies
+    ) -> None:
+        self._source = source
+        self._evidence = evidence
+        self._directory = directory
+        self._context = dependencies.context
+        self._replayer = dependencies.replayer
+        self._log = RaftLog(source.file_names, self._read_wal)
+        raft_snapshots = filter(None, map(SNAPSHOT_NAME.fullmatch, source.file_names))
+        self._applied = [EntryId(int(name[1], 16), int(name[2], 16)) for name in raft_snapshots]
+        self._damage = "" if source.copy_database is not None else "the database is missing"
+        self._copy_error: EtcdDrError | None = None
+        self._obstacles: list[str] = []
+
+    def build(self) -> MemberState:
+        routes = self._find_own_routes()
+        routes += self._find_stored_route(routes)
+        for route in sorted(routes, key=lambda route: route.rank, reverse=True):
+            if route.section is None or not self._has_requests(route.section, route):
+                break
+            try:
+                return self._describe(route, *self._replay(route.section, route))
+            except (LocalStorageFull, SnapshotDamaged, ToolFailed, ToolMissing) as error:
+                self._obstacles.append(hint(f"the replay failed: {error.message}", error.next_step))
+                shutil.rmtree(self._directory / "replay", ignore_errors=True)
+        return self._without_replay(routes)
+
+    # Finding a base
+
+    def _find_own_routes(self) -> list[_Route]:
+        routes = []
+        for base in self._own_bases():
+            if (route := self._find_route(base)) is not None:
+                routes.append(route)
+                if not route.match.conflict and not route.match.has_unexplained_writes:
+                    break
+        return routes
+
+    def _own_bases(self) -> Iterator[_Base]:
+        path = self._copy_database()
+        transactions = list_transactions(path) if path is not None else []
+        if path is not None and not transactions:
+            self._damage = "the database has no valid meta page"
+        kinds = (BaseState.DATABASE, BaseState.PREVIOUS_TRANSACTION)
+        for kind, transaction in zip(kinds, transactions, strict=False):
+            if path is not None and (base := self._open_transaction(kind, path, transaction)) is not None:
+                yield base
+        yield _Base(BaseState.EMPTY)
+
+    def _copy_database(self) -> Path | None:
+        if self._source.copy_database is None:
+            return None
+        path = self._directory / "member.db"
+        try:
+            self._source.copy_database(path)
+        except _READ_ERRORS as error:
+            self._copy_error = error
+            self._damage = f"cannot read the database: {error.message}"
+            return None
+        return path
+
+    def _open_transaction(self, kind: BaseState, path: Path, transaction: Transaction) -> _Base | None:
+        select_transaction(path, transaction)
+        with path.open("rb") as file, suppress(PeekFailed):
+            header = peek(lambda offset, count: os.pread(file.fileno(), count, offset))
+            self._applied.append(EntryId(header.term or 0, header.consistent_index or 0))
+        status, problem = self._examine(path)
+        if status is None:
+            self._report_damage(kind, problem)
+            return None
+        is_unused = not status.consistent_index and status.current_revision == INITIAL_REVISION
+        if is_unused and self._log.layout().last_index:
+            self._report_damage(kind, "it is empty")
+            return None
+        return _Base(kind, path, status, transaction)
+
+    def _find_stored_route(self, own_routes: Sequence[_Route]) -> list[_Route]:
+        """Return a route from a stored snapshot, if one leads further than the member's own database."""
+        reached = max((route.last_index for route in own_routes if not route.match.conflict), default=0)
+        layout = self._log.layout()
+        if not layout.sections or layout.sections[-1].start_index <= reached > 0:
+            return []
+        stored = (base for base in self._evidence.snapshots if reached < base.applied_index < layout.last_index)
+        covered = (base for base in stored if self._section_at(base.applied_index) is not None)
+        for snapshot in islice(covered, _MAX_STORED_BASES):
+            path = self._directory / "stored.db"
+            path.unlink(missing_ok=True)
+            try:
+                snapshot.download(path)
+            except Cancelled:
+                raise
+            except EtcdDrError as error:
+                self._obstacles.append(f"cannot read snapshot {snapshot.id}, which the WAL may continue: {error}")
+                continue
+            status, _ = self._examine(path)
+            route = self._find_route(_Base(BaseState.SNAPSHOT, path, status, None, snapshot.id)) if status else None
+            if route is not None and (route.match.has_shared_write or route.base.revision == INITIAL_REVISION):
+                return [route]
+        return []
+
+    def _find_route(self, base: _Base) -> _Route | None:
+        """Return the entries to replay on a base, or None if the base is unusable."""
+        # A database without an applied index cannot be continued, unless it is the empty one.
+        section = self._section_at(base.index) if base.index or base.status is None else None
+        match = self._match(base, section)
+        if match.damage:
+            self._report_damage(base.kind, match.damage)
+            return None
+        if section is not None and not match.conflict:
+            return _Route(base, match, section, max(base.index, self._replayable_index(section, base)))
+        if base.kind is BaseState.DATABASE or (base.kind is BaseState.PREVIOUS_TRANSACTION and not match.conflict):
+            return _Route(base, match, None, base.index)
+        return None
+
+    def _section_at(self, index: int) -> LogSection | None:
+        if not index and not any(map(is_first_wal, self._source.file_names)):
+            return None
+        return self._log.layout(since_index=max(0, index - COMPARED_ENTRIES)).section_at(index)
+
+    def _match(self, base: _Base, section: LogSection | None) -> LogMatch:
+        if base.path is None or base.status is None:
+            return LogMatch()
+        records = list(map(ComparedRecord.of, islice(iter_all_versions(base.path), COMPARED_RECORDS)))
+        entries = self._log.entries(section, after=base.index - COMPARED_ENTRIES, up_to=base.index) if section else ()
+        return match_log(base.status, records, entries)
+
+    def _replayable_index(self, section: LogSection, base: _Base) -> int:
+        peers = self._evidence.peers
+        known = [*self._applied, *self._evidence.committed]
+        committed = committed_index(section, committed=known, peers=peers.values())
+        if max(committed, base.index) >= section.last_index:
+            return section.last_index
+        cluster = base.cluster_records()
+        cluster.apply(self._log.entries(section, after=base.index, up_to=section.last_index))
+        if cluster.last_conf_change_index > committed:
+            return committed  # The majority is ambiguous.
+        member_id = self._log.layout().member_id
+        return max(committed, majority_index(section, member_id=member_id, voter_ids=cluster.voter_ids, peers=peers))
+
+    # Building the result
+
+    def _has_requests(self, section: LogSection, route: _Route) -> bool:
+        return any(map(is_data_request, self._log.entries(section, after=route.base.index, up_to=route.last_index)))
+
+    def _replay(self, section: LogSection, route: _Route) -> tuple[Path, DatabaseStatus]:
+        base = route.base
+        cluster = base.cluster_records()
+        cluster.apply(self._log.entries(section, after=base.index, up_to=route.last_index))
+        entries = self._log.entries(section, after=base.index, up_to=route.last_index)
+        with self._context.phase("replaying the WAL"):
+            path = self._replayer.replay(
+                self._select(base),
+                (entry.data for entry in entries if is_data_request(entry)),
+                directory=self._directory / "replay",
+                server=self._source.version or EtcdVersion.parse(cluster.version or ""),
+                cancellation=self._context.cancellation,
+            )
+        applied = EntryId(section.term_at(route.last_index) or 0, route.last_index)
+        _write_cluster_records(path, cluster, applied)
+
+        status, problem = self._examine(path)
+        if status is not None:
+            match = self._match(_Base(base.kind, path, status), section)
+            problem = match.damage or match.conflict
+        if status is None or problem:
+            raise SnapshotDamaged(f"its result fails the verification: {problem}")
+        if status.current_revision == INITIAL_REVISION and base.status is None:
+            raise SnapshotDamaged("the readable part of the WAL has no keys")
+        return path, status
+
+    def _without_replay(self, routes: Sequence[_Route]) -> MemberState:
+        own = (route for route in routes if route.base.kind is not BaseState.SNAPSHOT)
+        usable = [route for route in own if route.base.status is not None]
+        route = max(usable, key=lambda route: (not route.match.conflict, route.base.index), default=None)
+        if route is not None and route.base.status is not None and (path := self._select(route.base)) is not None:
+            return self._describe(route, path, route.base.status)
+        if self._copy_error is not None:
+            raise self._copy_error
+        wal = self._position(applied_index=0)
+        obstacle = next(iter(self._obstacles), "" if wal.problem else "the WAL does not reach back to the first write")
+        return MemberState(WalReplay(wal, damage=self._damage, obstacle=obstacle))
+
+    def _select(self, base: _Base) -> Path | None:
+        if base.path is not None and base.transaction is not None:
+            select_transaction(base.path, base.transaction)
+        return base.path
+
+    def _describe(self, route: _Route, path: Path, status: DatabaseStatus) -> MemberState:
+        truncate_after_pages(path)
+        applied_index = status.consistent_index or 0
+        wal = self._position(applied_index=applied_index)
+        if route.match.conflict:
+            wal = replace(wal, problem=route.match.conflict)
+        replay = WalReplay(
+            wal=wal,
+            status=status,
+            base=route.base.kind,
+            snapshot_id=route.base.snapshot_id,
+            added_revisions=status.current_revision - route.base.revision,
+            damage=self._damage,
+            obstacle=self._explain_remainder(route) if wal.writes_after(applied_index) else "",
+        )
+        return MemberState(replay, path)
+
+    def _explain_remainder(self, route: _Route) -> str:
+        if route.match.conflict:
+            return "the WAL does not belong to the database"
+        if self._obstacles:
+            return self._obstacles[0]
+        if route.section is None or route.section.last_index < self._log.layout().last_index:
+            return f"the WAL has a gap after index {route.section.last_index if route.section else route.base.index}"
+        return "the last entries are not known to be committed"
+
+    def _position(self, *, applied_index: int) -> WalPosition:
+        wal = self._log.position(applied_index=applied_index)
+        known_index = max([applied_index, *(entry.index for entry in self._applied)])
+        if wal.problem or wal.last_index >= known_index:
+            return wal
+        return replace(
+            wal, problem=f"it ends at index {wal.last_index}, but the member had applied index {known_index}"
+        )
+
+    # Reading files
+
+    def _read_wal(self, name: str) -> bytes:
+        self._context.raise_if_cancelled()
+        try:
+            return self._source.read_wal(name)
+        except _READ_ERRORS as error:
+            raise WalUnreadable(error.message) from error
+
+    def _examine(self, path: Path) -> tuple[DatabaseStatus | None, str]:
+        """Return the status of an intact database, or else the first problem."""
+        stop = self._context.raise_if_cancelled
+        examination = boltdb.examine(path, live_keys=False, status_hash=False, scratch=self._directory, stop=stop)
+        if examination.is_intact:
+            return examination.status, ""
+        problems = (f"{error.location}: {error.detail}" for error in examination.errors)
+        return None, next(problems, "it cannot be read completely")
+
+    def _report_damage(self, kind: BaseState, problem: str) -> None:
+        if kind is BaseState.DATABASE:
+            self._damage = f"the database is damaged: {problem}"
+
+
+def _write_cluster_records(path: Path, cluster: ClusterRecords, applied: EntryId) -> None:
+    """Replace the temporary members and Raft state of a replayed database with those of the real cluster."""
+    from etcd_dr.boltdb.extending import extend_database  # noqa: PLC0415 - loads numpy
+    from etcd_dr.boltdb.records import NewRecords  # noqa: PLC0415 - loads numpy
+
+    truncate_after_pages(path)
+    meta = dict(boltdb.iter_records(path, b"meta"))
+    raft_state = cluster.raft_state(applied)
+    buckets = cluster.member_buckets()
+    buckets[b"meta"] = {key: raft_state.get(key, value) for key, value in meta.items()}
+    buckets[b"meta"][b"consistent_index"] = raft_state[b"consistent_index"]
+    if cluster.version:
+        buckets[b"cluster"] = dict(boltdb.iter_records(path, b"cluster")) | {
+            b"clusterVersion": cluster.version.encode()
+        }
+    with NewRecords(path.parent) as no_records:
+        extend_database(path, no_records, buckets=buckets)
