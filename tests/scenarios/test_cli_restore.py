@@ -174,6 +174,13 @@ def test_dry_run_checks_the_store_and_the_key_even_if_no_node_is_accessible(work
     assert list(differences(examples()["restore --dry-run"], result.document)) == []
 
 
+def test_dry_run_does_not_report_the_date_of_a_file_as_the_age_of_its_data(workstation: Workstation) -> None:
+    result = workstation.cli("restore", "--dry-run", "-o", "json", stdin="yes\n")
+
+    [store_check] = [check for check in result.document["checks"] if check["name"] == "store"]
+    assert "age is unknown" in json.dumps(store_check)
+
+
 @pytest.mark.parametrize(
     ("flags", "status", "code"), [((), 1, "nodes.not_checked"), (("--ssh-node", "cp1.invalid"), 2, "nodes.no_access")]
 )

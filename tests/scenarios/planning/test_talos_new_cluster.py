@@ -17,6 +17,7 @@ from etcd_dr.domain.recovery.inspection.assessor import assess
 from etcd_dr.domain.recovery.planning.new_cluster_candidates import build_new_cluster_candidates
 from etcd_dr.domain.recovery.planning.planner import build_plan, propose_candidates
 from etcd_dr.domain.recovery.planning.situation import RecoverySituation
+from etcd_dr.domain.snapshots.ordering import TIME_LABEL
 from etcd_dr.domain.snapshots.selection import AtTime
 from etcd_dr.domain.talos.disk_space import required_free_bytes
 from etcd_dr.domain.talos.node_state import MountUsage
@@ -110,6 +111,16 @@ def test_prefers_the_survivor_unless_its_last_write_predates_the_snapshot(
     situation = talos_situation(stopped_node(1, written_at=written_at), wiped_node(2))
 
     assert best_candidate(situation, method).is_recommended
+
+
+@pytest.mark.parametrize(("origin", "is_survivor_newer"), [("name", False), ("file", True)])
+def test_date_of_a_file_does_not_show_that_it_is_newer_than_the_survivor(origin: str, is_survivor_newer: bool) -> None:
+    situation = talos_situation(stopped_node(1, written_at=SNAPSHOT_TIME - timedelta(hours=1)), wiped_node(2))
+    catalog = catalog_of(with_manifest(situation.snapshots[0], labels={TIME_LABEL: origin}))
+
+    candidates = build_new_cluster_candidates(replace(situation, catalog=ProbeResult(catalog)))
+
+    assert candidates.is_survivor_newer is is_survivor_newer
 
 
 def test_requires_no_minimum_revision_if_no_revision_is_known() -> None:

@@ -14,7 +14,8 @@ conflict, the import is dated just before the conflicting snapshot. Otherwise, a
 modification time is an error, and the user must specify the time.
 
 The modification time must also match any partial date in the file name, such as `2024-01`. It is allowed as a source so
-that scripts can import `backup.db` every night.
+that scripts can import `backup.db` every night. It is only an upper bound on the time of the data, so a recovery does
+not calculate its data loss from it (see `is_time_upper_bound`).
 
 The result is never in the future. A time in the file name is ignored if it is more than about a day ahead.
 """
@@ -121,7 +122,7 @@ def determine_imported_time(evidence: ImportTimeEvidence, catalog: Catalog, *, n
         raise _conflict_error(source, evidence, conflict)
     warning = (
         "the file name contains no time, so the file's modification time is used as the snapshot time. If the file "
-        "is a copy, the snapshot was taken earlier"
+        "is a copy, the snapshot was taken earlier, so a restore reports the period of lost writes as unknown"
     )
     return _clamp_to_now(evidence.modified_at, "file", warning, now=now)
 

@@ -16,7 +16,15 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot, SnapshotOrder
 _STEP = timedelta(microseconds=1)
 TIME_LABEL = "import.taken_at"
 """The label that records the source of an imported snapshot's timestamp."""
-_UNRELIABLE_TIME_SOURCES = ("file", "present")
+_UPPER_BOUND_TIME_SOURCES = ("file", "present")
+
+
+def is_time_upper_bound(snapshot: Snapshot) -> bool:
+    """Return whether the snapshot's data can be any amount older than its timestamp.
+
+    The date of a file, an archive entry or an object in a bucket shows only when that copy was written.
+    """
+    return snapshot.summary.labels.get(TIME_LABEL) in _UPPER_BOUND_TIME_SOURCES
 
 
 def find_misdated(snapshots: Iterable[Snapshot], *, now: datetime | None = None) -> Mapping[str, Snapshot]:
@@ -45,7 +53,7 @@ def find_misdated(snapshots: Iterable[Snapshot], *, now: datetime | None = None)
 
 def _has_unreliable_date(snapshot: Snapshot, now: datetime | None) -> bool:
     is_future = now is not None and is_in_future(snapshot.summary.taken_at, now=now)
-    return is_future or snapshot.summary.labels.get(TIME_LABEL) in _UNRELIABLE_TIME_SOURCES
+    return is_future or is_time_upper_bound(snapshot)
 
 
 def oldest_first(snapshots: Iterable[Snapshot], *, now: datetime | None = None) -> tuple[Snapshot, ...]:

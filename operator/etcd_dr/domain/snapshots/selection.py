@@ -25,6 +25,7 @@ from etcd_dr.domain.layout import format_compact_time, parse_compact_time
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry
 from etcd_dr.domain.snapshots.clones import describe_machines
+from etcd_dr.domain.snapshots.ordering import is_time_upper_bound
 from etcd_dr.domain.snapshots.relative_time import parse_relative_time
 from etcd_dr.domain.snapshots.revision_bump import revision_of, revisions_between, written_ranges
 from etcd_dr.domain.snapshots.revision_ranges import RevisionRange, revision_ranges
@@ -461,7 +462,8 @@ def _at_time(catalog: Catalog, timestamp: datetime, assumption: str) -> Snapshot
     earlier = timestamp - selected.taken_at
     notes = [f"interpreted the time as {format_rfc3339(timestamp)} (assuming {assumption})"] if assumption else []
     if earlier:
-        notes.append(f"the snapshot was taken {format_duration(earlier)} before {format_rfc3339(timestamp)}")
+        bound = "at least " if is_time_upper_bound(selected) else ""
+        notes.append(f"the snapshot was taken {bound}{format_duration(earlier)} before {format_rfc3339(timestamp)}")
     if newer := describe_skipped(catalog, after=selected, until=timestamp):
         notes.append(newer)
     return SnapshotSelection(selected, is_exact=not earlier, note=hint(*notes))

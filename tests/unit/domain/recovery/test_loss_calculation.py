@@ -539,9 +539,24 @@ def test_file_times_are_ignored_if_the_members_have_lost_writes(
 
 
 def test_snapshot_that_was_taken_after_the_last_write_loses_nothing() -> None:
-    cluster = failed_cluster(member(written_at=at("10:30")))
+    cluster = failed_cluster(member(revision=900, written_at=at("10:30")))
 
     assert restore_loss(cluster, snapshot_at("11:00"), LaterWrites(), write_rate=None) == NO_LOSS
+
+
+def test_loss_is_unknown_if_a_member_was_ahead_before_the_snapshot_was_taken() -> None:
+    cluster = failed_cluster(member(revision=1000, written_at=at("10:30")))
+
+    loss = restore_loss(cluster, snapshot_at("11:00"), writes_after_900(cluster), write_rate=None)
+
+    assert (loss.seconds, loss.revisions) == (None, None)
+    assert "at least 100 revisions" in loss.text
+
+
+def test_write_during_the_assessment_does_not_contradict_the_time_of_a_snapshot() -> None:
+    cluster = running_cluster()
+
+    assert restore_loss(cluster, snapshot_at("11:45"), writes_after_900(cluster), write_rate=None).seconds == 900
 
 
 def test_restore_loss_states_the_times_of_the_snapshot_and_the_last_write() -> None:

@@ -17,6 +17,7 @@ from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.members.observation import to_remote_time
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.inspection.platform import AssessmentRules
+from etcd_dr.domain.snapshots.ordering import is_time_upper_bound
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count
@@ -32,12 +33,14 @@ It is needed because etcd does not read the two values atomically.
 class LaterWrites:
     """The number of writes made after a restore point.
 
-    If no count or lower bound is available, `unknown_reason` explains why.
+    If no count or lower bound is available, `unknown_reason` explains why. `at_least_if_same_history` is a lower bound
+    for a restore point that is neither known to be from the cluster's history, nor known to be from another.
     """
 
     at_least: int = 0
     is_exact: bool = False
     unknown_reason: str = ""
+    at_least_if_same_history: int = 0
 
     @property
     def revisions(self) -> int | None:
@@ -47,7 +50,11 @@ class LaterWrites:
     def message_suffix(self) -> str:
         """A clause with the number of lost revisions that continues a sentence, or an empty string."""
         if self.unknown_reason:
-            return f", and the number of revisions is unknown, because {self.unknown_reason}"
+            suffix = f", and the number of revisions is unknown, because {self.unknown_reason}"
+            if self.at_least_if_same_history:
+                revisions = format_count(self.at_least_if_same_history, "revision")
+                suffix += f" (at least {revisions}, if the snapshot is from this cluster's history)"
+            return suffix
         if self.is_exact:
             return f", currently {format_count(self.at_least, 'revision')}"
         return f", at least {format_count(self.at_least, 'revision')}" if self.at_least else ""
@@ -75,7 +82,10 @@ def writes_after_restore_point(
     members = [member for member in assessment.members if member.has_cluster_data and member.revision is not None]
     later = [snapshot for snapshot in _cluster_snapshots(assessment, snapshots) if snapshot.order > base.order]
     if base.summary.is_imported:
-        return LaterWrites(unknown_reason="the snapshot was imported from a file")
+        return LaterWrites(
+            unknown_reason="the snapshot was imported from a file",
+            at_least_if_same_history=_count_if_same_history(assessment, snapshots, members, base, revision=revision),
+        )
     if base not in snapshots:
         return LaterWrites(unknown_reason="the snapshot is from other machines")
     if not all(_is_continuation(assessment, base, snapshot) for snapshot in later):
@@ -85,7 +95,8 @@ def writes_after_restore_point(
     if may_have_been_bootstrapped_since(assessment, base):
         return LaterWrites(
             unknown_reason="the data directories may have been created after the snapshot, so this may be a newly "
-            "bootstrapped cluster"
+            "bootstrapped cluster",
+            at_least_if_same_history=_count_if_same_history(assessment, snapshots, members, base, revision=revision),
         )
     highest = _highest_revision(assessment, snapshots, members, [base, *later])
     lower_bound = assessment.revisions_between(revision, highest)
@@ -93,6 +104,21 @@ def writes_after_restore_point(
         return LaterWrites(unknown_reason="a recovery bumped the revision after the restore point")
     is_serving = assessment.has_quorum and any(member.is_live for member in members)
     return LaterWrites(lower_bound, is_exact=is_serving and not assessment.data_conflict)
+
+
+def _count_if_same_history(
+    assessment: Assessment,
+    snapshots: Sequence[Snapshot],
+    members: Sequence[MemberAssessment],
+    base: Snapshot,
+    *,
+    revision: int,
+) -> int:
+    """Count the writes after `revision` in the members and snapshots that could continue the history of `base`."""
+    revisions = [member.revision or 0 for member in members if shares_history(assessment, member, base)]
+    newest = _cluster_snapshots(assessment, snapshots)[-1:]
+    revisions += [revision_of(snapshot) for snapshot in newest if _is_continuation(assessment, base, snapshot)]
+    return assessment.revisions_between(revision, max(revisions, default=0)) or 0
 
 
 def writes_missing_on(assessment: Assessment, snapshots: Sequence[Snapshot], survivor: MemberAssessment) -> LaterWrites:
@@ -125,14 +151,16 @@ def shares_history(assessment: Assessment, member: MemberAssessment, snapshot: S
 def may_have_been_bootstrapped_since(assessment: Assessment, snapshot: Snapshot) -> bool:
     """Return whether the cluster may have been bootstrapped again since the snapshot was taken.
 
-    True if no inspected data directory predates the snapshot, at one-second precision. Comparing IDs and revisions is
-    not enough, because a new cluster has the same IDs and may have reached the same revision.
+    True if no inspected data directory is known to predate the snapshot, at one-second precision. Comparing IDs and
+    revisions is not enough, because a new cluster has the same IDs and may have reached the same revision.
 
     If the cluster has quorum, only its live members count. A stopped member may still have the previous cluster's data.
     """
     members = [member for member in assessment.members if member.has_cluster_data and member.revision is not None]
     if assessment.has_quorum:
         members = [member for member in members if member.is_live] or members
+    if is_time_upper_bound(snapshot):
+        return bool(members)
     return bool(members) and all(_was_created_after(member, snapshot) for member in members)
 
 

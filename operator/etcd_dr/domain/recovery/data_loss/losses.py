@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 
 from etcd_dr.domain.clock_skew import describe_future_time, is_in_future
@@ -9,6 +10,8 @@ from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, RevisionRegression
 from etcd_dr.domain.recovery.data_loss.later_writes import LaterWrites
+from etcd_dr.domain.snapshots.ordering import is_time_upper_bound
+from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_duration, format_timestamp, singular_or_plural
 
@@ -57,13 +60,57 @@ def describe_loss(loss: Loss) -> str:
     return f"{loss.label} (total: {', '.join(missing)})" if missing else loss.label
 
 
-def restore_loss(assessment: Assessment, snapshot: Snapshot, later: LaterWrites, *, write_rate: float | None) -> Loss:
+def explain_unknown_age(assessment: Assessment, snapshot: Snapshot, snapshots: Sequence[Snapshot]) -> str:
+    """Return why the snapshot's data may be older than its timestamp, or an empty string if the timestamp is usable.
+
+    The result is a clause that starts with "because". `snapshots` are the snapshots in the store, oldest first.
+    """
+    now = assessment.assessed_at
+    if is_in_future(snapshot.taken_at, now=now):
+        return f"because of clock skew (its timestamp is {describe_future_time(snapshot.taken_at, now=now)})"
+    timestamp = format_timestamp(snapshot.taken_at)
+    if is_time_upper_bound(snapshot):
+        return f"because its timestamp ({timestamp}) shows only when the file was written or copied"
+    if source := _find_newer_data_before(assessment, snapshot, snapshots):
+        return f"because {source} already had a higher revision at the snapshot's timestamp ({timestamp})"
+    return ""
+
+
+def _find_newer_data_before(assessment: Assessment, snapshot: Snapshot, snapshots: Sequence[Snapshot]) -> str:
+    """Return the name of a member or snapshot that was ahead of `snapshot` by its timestamp, or an empty string."""
+    revision = revision_of(snapshot)
+    has_own_time = _is_dated_by_etcd_dr(snapshot)
+    for member in assessment.members:
+        if not member.has_cluster_data or (member.revision or 0) <= revision:
+            continue
+        reached_by = assessment.assessed_at
+        # With quorum, a write can arrive between reading a member's file times and reading its revision. That is the
+        # more likely explanation if etcd-dr took the snapshot.
+        if not (assessment.has_quorum and has_own_time):
+            reached_by = min(reached_by, _last_write_time(member) or last_possible_write_time(assessment) or reached_by)
+        if reached_by <= snapshot.taken_at:
+            return member.name
+    if has_own_time:
+        return ""  # A restore without a revision bump explains a lower revision.
+    earlier = [other for other in snapshots if _is_dated_by_etcd_dr(other) and other.finished_at < snapshot.taken_at]
+    return f"snapshot {earlier[-1].id}" if earlier and revision_of(earlier[-1]) > revision else ""
+
+
+def _is_dated_by_etcd_dr(snapshot: Snapshot) -> bool:
+    return not snapshot.summary.is_imported and snapshot.summary.external_file is None
+
+
+def restore_loss(
+    assessment: Assessment,
+    snapshot: Snapshot,
+    later: LaterWrites,
+    *,
+    write_rate: float | None,
+    snapshots: Sequence[Snapshot] = (),
+) -> Loss:
     """Return the data loss from restoring a snapshot. `write_rate` is in revisions per second."""
-    if is_in_future(snapshot.taken_at, now=assessment.assessed_at):
-        text = (
-            "all writes after the snapshot, whose age is unknown because of clock skew (its timestamp is "
-            f"{describe_future_time(snapshot.taken_at, now=assessment.assessed_at)})"
-        )
+    if reason := explain_unknown_age(assessment, snapshot, snapshots):
+        text = f"all writes after the snapshot, whose age is unknown {reason}"
         return Loss(revisions=later.revisions, text=text + later.message_suffix)
     last_write = None if assessment.has_quorum else last_possible_write_time(assessment)
     seconds = max(0.0, ((last_write or assessment.assessed_at) - snapshot.taken_at).total_seconds())
@@ -82,9 +129,20 @@ def restore_loss(assessment: Assessment, snapshot: Snapshot, later: LaterWrites,
     return Loss(seconds=seconds, revisions=later.revisions, text=text + (later.message_suffix or estimate))
 
 
-def restore_loss_after_data_loss(assessment: Assessment, regression: RevisionRegression, *, at: datetime) -> Loss:
-    seconds = max(0.0, (assessment.assessed_at - at).total_seconds())
+def restore_loss_after_data_loss(
+    assessment: Assessment, regression: RevisionRegression, *, at: datetime, unknown_age_reason: str = ""
+) -> Loss:
+    """Return the data loss from restoring a cluster that has lost data to its state at the time `at`.
+
+    If `at` is a snapshot's timestamp, pass the result of `explain_unknown_age` as `unknown_age_reason`.
+    """
     so_far = f" (up to {format_count(regression.new_revisions, 'revision')} so far)" if regression.new_revisions else ""
+    if unknown_age_reason:
+        return Loss(
+            text=f"all writes after the snapshot, including those made since the cluster lost its data{so_far}; the "
+            f"snapshot's age is unknown {unknown_age_reason}"
+        )
+    seconds = max(0.0, (assessment.assessed_at - at).total_seconds())
     return Loss(
         seconds=seconds,
         text=f"up to {format_duration(seconds)} of writes (all writes after {format_timestamp(at)}), including those "
@@ -175,10 +233,15 @@ def last_possible_write_time(assessment: Assessment) -> datetime | None:
     highest = assessment.highest_observed_revision or 0
     if assessment.regression is not None or all(revision is not None and revision < highest for revision in revisions):
         return None
-    write_times = [m.written_at + _clock_lag(m) for m in voters if m.has_cluster_data and m.written_at is not None]
+    write_times = [time for m in voters if m.has_cluster_data and (time := _last_write_time(m)) is not None]
     if not voters or len(write_times) < len(voters) - quorum_size(len(voters)) + 1:
         return None
-    return min(max(write_times) + _MTIME_RESOLUTION, assessment.assessed_at)
+    return min(max(write_times), assessment.assessed_at)
+
+
+def _last_write_time(member: MemberAssessment) -> datetime | None:
+    """Return the latest time at which the member's data can have changed, or None if it is unknown."""
+    return None if member.written_at is None else member.written_at + _clock_lag(member) + _MTIME_RESOLUTION
 
 
 def _clock_lag(member: MemberAssessment) -> timedelta:

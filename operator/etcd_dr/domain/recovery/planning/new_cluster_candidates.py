@@ -39,6 +39,7 @@ from etcd_dr.domain.recovery.data_loss.later_writes import (
 from etcd_dr.domain.recovery.data_loss.losses import (
     Loss,
     end_of_log_loss,
+    explain_unknown_age,
     point_in_time_loss,
     rebuild_loss,
     restore_loss,
@@ -71,6 +72,7 @@ from etcd_dr.domain.recovery.planning.source_choice import (
     restores_end_of_log,
     unreadable_member_notes,
 )
+from etcd_dr.domain.snapshots.ordering import is_time_upper_bound
 from etcd_dr.domain.snapshots.revision_bump import revision_of, revisions_per_second
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -417,9 +419,12 @@ def _restore_loss(situation: RecoverySituation, choice: SnapshotChoice, snapshot
     if is_foreign(snapshot, assessment.known_cluster_ids):
         return _FOREIGN_SNAPSHOT_LOSS
     if regression is not None and not situation.is_from_rebootstrapped_cluster(snapshot):
-        return restore_loss_after_data_loss(assessment, regression, at=choice.at or snapshot.taken_at)
+        at = choice.at or snapshot.taken_at
+        reason = explain_unknown_age(assessment, snapshot, situation.snapshots) if at == snapshot.taken_at else ""
+        return restore_loss_after_data_loss(assessment, regression, at=at, unknown_age_reason=reason)
     if choice.log_result is None or choice.restore_point is None or choice.restore_point.at == snapshot.taken_at:
-        loss = restore_loss(assessment, snapshot, later, write_rate=revisions_per_second(situation.snapshots))
+        write_rate = revisions_per_second(situation.snapshots)
+        loss = restore_loss(assessment, snapshot, later, write_rate=write_rate, snapshots=situation.snapshots)
     elif situation.options.selector is not None:
         loss = point_in_time_loss(assessment, later, at=choice.restore_point.at, revision=choice.restore_point.revision)
     else:
@@ -473,14 +478,18 @@ def _is_survivor_newer(
     """Return whether the surviving member's data is at least as recent as the restore point in the store.
 
     On Talos, the revision is unknown if the database could not be copied. The data is then assumed to be newer, unless
-    the member is down and its last write predates the restore point. The revision is checked before any node is wiped.
+    the member is down and its last write is known to predate the restore point. The revision is checked before any node
+    is wiped.
     """
     if survivor is None or snapshot_choice.revision is None or snapshot_choice.at is None:
         return survivor is not None
-    if snapshot_choice.snapshot is not None and is_foreign(snapshot_choice.snapshot, assessment.known_cluster_ids):
+    snapshot = snapshot_choice.snapshot
+    if snapshot is not None and is_foreign(snapshot, assessment.known_cluster_ids):
         return True  # The revisions of two clusters cannot be compared.
     if survivor.revision is not None:
         return survivor.revision >= snapshot_choice.revision
+    if snapshot is not None and snapshot_choice.at == snapshot.taken_at and is_time_upper_bound(snapshot):
+        return True
     written_at = survivor.written_at
     return survivor.verdict.is_reachable or written_at is None or written_at >= snapshot_choice.at
 

@@ -14,6 +14,7 @@ from etcd_dr.domain.readiness.kit import failed_check, passed_check, skipped_che
 from etcd_dr.domain.readiness.ownership import MISMATCH_HINT, RunningCluster, describe_mismatch
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import DECRYPTABLE_SNAPSHOT, RecoveryMethod
+from etcd_dr.domain.recovery.data_loss.losses import explain_unknown_age
 from etcd_dr.domain.recovery.inspection.new_machines import pair_machines
 from etcd_dr.domain.recovery.planning.source_choice import is_foreign
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -62,8 +63,10 @@ def _check_backup(selection: Selection, checks: CheckResults) -> None:
         checks.add(failed_check("store", f"{location} has no snapshot that can be restored{reason}", next_step))
         return
 
-    age = format_time_ago(snapshot.taken_at, now=overview.assessment.assessed_at)
-    with checks.attempt("store", passed=f"{location} has snapshot {snapshot.id}, taken {age}"):
+    age = f"taken {format_time_ago(snapshot.taken_at, now=overview.assessment.assessed_at)}"
+    if explain_unknown_age(overview.assessment, snapshot, catalog.value.snapshots if catalog.value else ()):
+        age = "whose age is unknown"
+    with checks.attempt("store", passed=f"{location} has snapshot {snapshot.id}, {age}"):
         raise_if_unreadable(archive, snapshot)
     if checks.has_failed("store"):
         return
