@@ -68,6 +68,12 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "drill.rto_seconds": "null if the drill did not run every phase",
         "drill.moment": "the point in time after the snapshot that was also tested, or null",
     },
+    "<damaged source>": {
+        "unreadable_pages": "the number of unreadable pages that were needed to read the keys",
+        "lost_revisions": "the inclusive ranges whose changes may be missing; empty if all keys could be read",
+        "lost_revisions.last_revision": "null if all later revisions may be missing",
+        "has_unlinked_pages": "whether data was found by scanning the file, which can also find deleted keys",
+    },
     "<needed key>": {
         "recipients": "the identity of any of these recipients can decrypt the snapshots",
         "snapshots": "the number of snapshots that this key can decrypt and the available keys cannot",

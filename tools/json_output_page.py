@@ -42,6 +42,8 @@ release can add keys, but only a new major version can remove a key or change it
 - `next_step` and other hints can have several lines. A line that starts with two spaces is a shell command.
 - If a command reads other data than you requested, its result has the additional key `selection_warnings`, which is a
   list of [warnings](../how-to/restore-to-a-point-in-time.md#if-the-restore-point-differs-from-your-request).
+- If a `keys` or `objects` command reads a [damaged database](../how-to/restore-keys.md#read-a-damaged-database), its
+  result has the additional key `damaged_sources`, which is a list of [`<damaged source>`](#damaged-source).
 - The result goes to standard output, and everything else goes to standard error. The [exit status](exit-statuses.md)
   reports success or failure. The JSON result is printed even if a verification fails.
 

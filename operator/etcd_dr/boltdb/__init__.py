@@ -6,6 +6,7 @@ All snapshot verification depends on this package, which guarantees the followin
 - Only the `extending` module modifies a database, and it works on a copy that the caller created for that purpose.
 - If the input is damaged or malicious, `examine` reports findings and the other functions raise SnapshotDamaged. Such
   input never causes a different exception, a crash or a hang. The run time is linear in the file size.
+- Only the `salvage` module returns keys from a damaged file, together with the revisions that may be missing.
 - Every reachable page is checked. There is no faster mode with fewer checks, and results do not depend on the number of
   processes.
 - Private memory usage is nearly independent of the file size. The file is memory-mapped (see `window`), and about 16

@@ -48,6 +48,9 @@ _MAX_SAMPLE_CANDIDATES = 20_000
 _RECORDS_PER_LOOKUP = 8
 _TOMBSTONE_BYTES = 18  # revision.go: 8 bytes main, '_', 8 bytes sub, and 't' for a deletion
 
+Record = tuple[bytes, memoryview]
+"""A revision key and its mvccpb.KeyValue."""
+
 
 class EmptyDatabase(PeekFailed):
     """Raised if a database is valid but empty, which happens if etcd exits before it creates all its buckets."""
@@ -94,7 +97,7 @@ def _read_metadata(pages: PageReader, buckets: Mapping[bytes, bytes]) -> Databas
     for name in (b"meta", b"members", b"members_removed", b"cluster"):
         if name not in buckets:
             continue
-        for element in _iter_bucket_elements(pages, buckets[name]):
+        for element in iter_bucket_elements(pages, buckets[name]):
             contents.add_record(name, element.key, memoryview(element.value))
     return contents
 
@@ -131,7 +134,7 @@ def open_buckets(read_at: ReadAt) -> tuple[PageReader, dict[bytes, bytes]]:
     pages = PageReader(read_at, meta)
     buckets = {element.key: element.value for element in iter_leaf_elements(pages, meta.root) if element.is_bucket}
     if b"key" not in buckets or b"meta" not in buckets:
-        if not any(True for bucket in buckets.values() for _ in _iter_bucket_elements(pages, bucket)):
+        if not any(True for bucket in buckets.values() for _ in iter_bucket_elements(pages, bucket)):
             raise EmptyDatabase("the database contains no data")
         raise PeekFailed("not an etcd database: bucket `key` or bucket `meta` is missing")
     return pages, buckets
@@ -191,13 +194,13 @@ def iter_leaf_elements(pages: PageReader, root: int) -> Iterator[Element]:
             yield from page.elements()
 
 
-def _iter_bucket_elements(pages: PageReader, bucket: bytes) -> Iterator[Element]:
-    inline, root = _open_bucket(bucket)
+def iter_bucket_elements(pages: PageReader, bucket: bytes) -> Iterator[Element]:
+    inline, root = open_bucket(bucket)
     return inline.elements() if inline is not None else iter_leaf_elements(pages, root)
 
 
 def _last_key(pages: PageReader, bucket: bytes) -> bytes | None:
-    page, root = _open_bucket(bucket)
+    page, root = open_bucket(bucket)
     depth = 0
     if page is None:
         page = pages.page(root)
@@ -220,7 +223,7 @@ def records_up_to(read_at: ReadAt, revisions: Iterable[int]) -> dict[bytes, byte
     Each lookup reads one path of the B+tree. Raises PeekFailed if a page is damaged.
     """
     pages, buckets = open_buckets(read_at)
-    inline, root = _open_bucket(buckets[b"key"])
+    inline, root = open_bucket(buckets[b"key"])
     read_page = cache(pages.page)
     records = {}
     for revision in revisions:
@@ -246,7 +249,7 @@ def _find_leaf(read_page: Callable[[int], TreePage], page: TreePage, key: bytes)
     raise PeekFailed("the tree of bucket `key` is too deep")
 
 
-def _open_bucket(bucket: bytes) -> tuple[TreePage | None, int]:
+def open_bucket(bucket: bytes) -> tuple[TreePage | None, int]:
     """Return (page, 0) for an inline bucket, or (None, root page ID) for a regular bucket."""
     if len(bucket) < BUCKET_HEADER.size:
         raise PeekFailed("a bucket header is too short")
@@ -265,7 +268,7 @@ def records_backwards(read_at: ReadAt) -> Iterator[tuple[bytes, memoryview]]:
 
 def _leaves_backwards(read_at: ReadAt) -> Iterator[TreePage]:
     pages, buckets = open_buckets(read_at)
-    page, root = _open_bucket(buckets[b"key"])
+    page, root = open_bucket(buckets[b"key"])
     pending = [[root]] if page is None else []
     if page is not None:
         yield page
@@ -288,22 +291,26 @@ class FileVersions:
     def __init__(self, read_at: ReadAt) -> None:
         self._read_at = read_at
         pages, buckets = open_buckets(read_at)
-        metadata = {element.key: element.value for element in _iter_bucket_elements(pages, buckets[b"meta"])}
+        metadata = {element.key: element.value for element in iter_bucket_elements(pages, buckets[b"meta"])}
         scheduled, finished = (
             revision_of(metadata.get(name)) for name in (b"scheduledCompactRev", b"finishedCompactRev")
         )
-        self.compact_revision = max(scheduled, finished)
-        self.revision = max(1, self.compact_revision, *(revision_of(key) for key, _ in self._newest_record()))
-        self._unique_up_to_revision = finished if finished >= scheduled else 0
+        self._set_revisions(
+            compact_revision=max(scheduled, finished), unique_up_to_revision=finished if finished >= scheduled else 0
+        )
 
-    def _newest_record(self) -> Iterator[tuple[bytes, memoryview]]:
-        for record in records_backwards(self._read_at):
-            yield record
-            return
+    def _set_revisions(self, *, compact_revision: int, unique_up_to_revision: int) -> None:
+        self.compact_revision = max(0, compact_revision)
+        self.revision = max(1, compact_revision, *(revision_of(key) for key, _ in islice(self.records(), 1)))
+        self._unique_up_to_revision = unique_up_to_revision
+
+    def records(self) -> Iterator[Record]:
+        """Yield all records, newest first."""
+        return records_backwards(self._read_at)
 
     def changes(self) -> Iterator[KeyVersion]:
         """Yield every change after the compact revision, newest first."""
-        for revision_key, record in records_backwards(self._read_at):
+        for revision_key, record in self.records():
             revision = revision_of(revision_key)
             if revision <= self.compact_revision:
                 return
@@ -329,7 +336,7 @@ class FileVersions:
     def records_at(self, revision_keys: Iterable[bytes]) -> dict[bytes, bytes]:
         """Look up records by revision key. Records removed by compaction are omitted."""
         pages, buckets = open_buckets(self._read_at)
-        inline, root = _open_bucket(buckets[b"key"])
+        inline, root = open_bucket(buckets[b"key"])
         records = {}
         for revision_key in revision_keys:
             leaf = _find_leaf(pages.page, pages.page(root) if inline is None else inline, revision_key)
@@ -340,13 +347,13 @@ class FileVersions:
 
     def puts_at(self, revision: int) -> list[bytes]:
         """Return the records that one uncompacted revision has written, in order, without its deletions."""
-        records = takewhile(lambda entry: revision_of(entry[0]) >= revision, records_backwards(self._read_at))
+        records = takewhile(lambda entry: revision_of(entry[0]) >= revision, self.records())
         puts = [bytes(r) for key, r in records if r and revision_of(key) == revision and len(key) != _TOMBSTONE_BYTES]
         return puts[::-1]
 
     def _live(self) -> Iterator[tuple[bytes, bytes, memoryview]]:
         visited: set[int] = set()
-        for revision_key, record in records_backwards(self._read_at):
+        for revision_key, record in self.records():
             key = parse_record_key(record)
             key_hash = hash(key)
             is_deletion = len(revision_key) == _TOMBSTONE_BYTES
@@ -363,7 +370,7 @@ class FileVersions:
     def range_at(self, key_range: KeyRange, revision: int) -> Iterator[KeyVersion]:
         """Yield the keys in a range as of an uncompacted revision, newest first."""
         visited: set[bytes] = set()
-        for revision_key, record in records_backwards(self._read_at):
+        for revision_key, record in self.records():
             key = parse_record_key(record)
             if key and key in key_range and key not in visited and revision_of(revision_key) <= revision:
                 visited.add(key)
@@ -390,7 +397,7 @@ class FileVersions:
             )
         missing = dict(wanted)
         versions = {}
-        for revision_key, record in records_backwards(self._read_at):
+        for revision_key, record in self.records():
             if not missing:
                 break
             key = parse_record_key(record)

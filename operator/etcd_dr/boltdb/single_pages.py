@@ -15,6 +15,7 @@ from __future__ import annotations
 import struct
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 
 from etcd_dr.boltdb.findings import Findings
@@ -93,6 +94,19 @@ def read_meta(view: memoryview, *, data_size: int, findings: Findings) -> Meta |
             detail = f"invalid page flags {flags:#06x} (expected {META_FLAG:#06x}), but the metadata is valid"
             findings.warning("page.type", location, detail)
     return max(valid, key=lambda meta: meta.txid)
+
+
+def read_metas(view: memoryview) -> list[Meta]:
+    """Return the valid meta pages, newest first."""
+    try:
+        page_size = _detect_page_size(view)
+    except _InvalidMetaPage:
+        return []
+    metas = []
+    for offset in (0, page_size):
+        with suppress(_InvalidMetaPage):
+            metas.append(_parse_meta(view, offset, page_size=page_size))
+    return sorted(metas, key=lambda meta: meta.txid, reverse=True)
 
 
 def _detect_page_size(view: memoryview) -> int:
@@ -195,6 +209,25 @@ class TreePage:
 
     def elements(self) -> Iterator[Element]:
         return (self.element(number) for number in range(self.count))
+
+    @property
+    def first_flags(self) -> int:
+        """The flags of the first element of a leaf that is not empty."""
+        return int(LEAF_ELEMENT.unpack_from(self._raw, PAGE_HEADER.size)[0])
+
+    def has_standard_layout(self) -> bool:
+        """Return whether the elements follow their table in order and without gaps, as bbolt writes them."""
+        expected: int = PAGE_HEADER.size + 16 * self.count
+        for offset in range(PAGE_HEADER.size, expected, 16):
+            if self.is_branch:
+                position, key_size, _ = _BRANCH_ELEMENT.unpack_from(self._raw, offset)
+                value_size = 0
+            else:
+                _, position, key_size, value_size = LEAF_ELEMENT.unpack_from(self._raw, offset)
+            if offset + position != expected:
+                return False
+            expected += key_size + value_size
+        return expected <= len(self._raw)
 
     def last_up_to(self, key: bytes) -> Element | None:
         number = bisect_right(range(self.count), key, key=lambda index: self.element(index).key)

@@ -68,6 +68,7 @@ class _InvocationCache:
     has_run_detection: bool = False
     printed_notes: set[str] = field(default_factory=set)
     selection_warnings: list[str] = field(default_factory=list)
+    damaged_sources: dict[str, Document] = field(default_factory=dict)
     new_node_flags: Sequence[str] = ()
     lacks_identity: bool = False
 
@@ -187,10 +188,16 @@ class Invocation:
         """Add warnings that the user has already seen to a JSON or YAML result."""
         self._cache.selection_warnings.extend(warnings)
 
+    def add_damaged_source(self, name: str, document: Document) -> None:
+        """Add the description of a damaged source to a JSON or YAML result."""
+        self._cache.damaged_sources[name] = document
+
     def _result_fields(self, document: Document) -> Document:
         fields = document_fields(document)
         if not self.command_name.startswith(_VERBATIM_RESULTS):
             fields = self.hints.complete_document(fields)
+        if damaged := self._cache.damaged_sources:
+            fields = {**fields, "damaged_sources": [document_fields(source) for source in damaged.values()]}
         warnings = self._cache.selection_warnings
         return {**fields, "selection_warnings": warnings} if warnings else fields
 

@@ -8,6 +8,7 @@ from typing import Literal, Self
 from etcd_dr.documents.base import EtcdId, ExactTimestamp, JsonDocument
 from etcd_dr.documents.key_values import Base64, KeyRangeDocument, KeyValueDocument
 from etcd_dr.domain.keys.comparison import KeyComparison, KeyDiffState
+from etcd_dr.domain.keys.damage import DatabaseDamage
 from etcd_dr.domain.keys.history import DeletedKey, HistoryGap, KeyHistoryEntry, RangeDeletion
 
 
@@ -17,6 +18,31 @@ class KeySourceDocument(JsonDocument):
     taken_at: ExactTimestamp | None
     cluster_id: EtcdId | None
     is_complete: bool
+
+
+class LostRevisionsDocument(JsonDocument):
+    first_revision: int
+    last_revision: int | None
+
+
+class DamagedSourceDocument(JsonDocument):
+    """An item of `damaged_sources`, which every `keys` and `objects` command adds to its result if necessary."""
+
+    name: str
+    unreadable_pages: int
+    lost_revisions: Sequence[LostRevisionsDocument]
+    has_unlinked_pages: bool
+
+    @classmethod
+    def of(cls, name: str, damage: DatabaseDamage) -> Self:
+        return cls(
+            name=name,
+            unreadable_pages=damage.page_count,
+            lost_revisions=[
+                LostRevisionsDocument(first_revision=first, last_revision=last) for first, last in damage.lost
+            ],
+            has_unlinked_pages=damage.has_unlinked_pages,
+        )
 
 
 class KeyListDocument(JsonDocument):

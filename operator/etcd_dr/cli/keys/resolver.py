@@ -17,11 +17,13 @@ from typing import TYPE_CHECKING
 from etcd_dr.adapters.context import configure_allocator
 from etcd_dr.cli.cluster_access import open_cluster
 from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.keys.damage import report_damage
 from etcd_dr.cli.snapshots.parameters import RestorePointOptions
 from etcd_dr.cli.snapshots.selection import default_selector, parse_choice, read_trusted_catalog, resolve_restore_point
 from etcd_dr.cli.snapshots.status import detect_plain_database
 from etcd_dr.config.target import Target
 from etcd_dr.domain.backup_names import parse_backup_name
+from etcd_dr.domain.keys.damage import DatabaseDamage
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import UsageError
 from etcd_dr.ports.context import Context
@@ -90,6 +92,8 @@ class DatabaseResolver:
         self._from = from_ or default_selector(trusted, at=at)
         self.stored_cluster: str | None = None
         """The cluster's name in the store, after the store has been opened."""
+        self.damage: DatabaseDamage | None = None
+        """The damage of the file or data directory, after it has been opened."""
 
     @property
     def is_explicit(self) -> bool:
@@ -117,7 +121,7 @@ class DatabaseResolver:
     def open_database(self) -> AbstractContextManager[OpenDatabase]:
         reject_combination({"--from": self._from, "--at": self._at})
         if (path := self._path) is not None:
-            return self._open_file(path)
+            return self._open_reporting_damage(path)
         if self._selects_cluster:
             return open_live_snapshot(ConfiguredToolset(self._invocation.target(), self._context))
         return self._open_stored(RestorePointOptions(snapshot=self._from, at=self._at))
@@ -138,6 +142,14 @@ class DatabaseResolver:
             else:
                 with open_stored(restore_point.snapshot, dependencies=tools) as database:
                     yield database
+
+    @contextmanager
+    def _open_reporting_damage(self, path: Path) -> Iterator[OpenDatabase]:
+        with self._open_file(path) as database:
+            if database.damage is not None:
+                self.damage = database.damage
+                report_damage(self._invocation, database.name, database.damage)
+            yield database
 
     def _open_file(self, path: Path) -> AbstractContextManager[OpenDatabase]:
         if (opened := _open_member_data(self._invocation, path, self._context)) is not None:

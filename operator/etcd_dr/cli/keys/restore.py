@@ -11,6 +11,7 @@ import click
 
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
+from etcd_dr.cli.keys.damage import reject_outdated_overwrites
 from etcd_dr.cli.keys.formatting import keys_command, with_query
 from etcd_dr.cli.keys.options import parse_key_range, parse_prefix
 from etcd_dr.cli.keys.parameters import (
@@ -28,8 +29,8 @@ from etcd_dr.cli.parameters import collect_options
 from etcd_dr.cli.stop_hints import PARTIAL_KEY_WRITES_HINT
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.keys.history import PastQuery, RangeDeletion, merge_deletions
-from etcd_dr.domain.keys.plan import RestoreMode, choose_destination
-from etcd_dr.domain.keys.ranges import KeyRange
+from etcd_dr.domain.keys.plan import KeyAction, RestoreMode, choose_destination
+from etcd_dr.domain.keys.ranges import KeyRange, escape_bytes
 from etcd_dr.domain.keys.undo import describe_request
 from etcd_dr.domain.keys.undo_jobs import UndoJob
 from etcd_dr.domain.text import format_count
@@ -37,7 +38,7 @@ from etcd_dr.errors import Cancelled, EtcdDrError, KeyNotFound, SnapshotNotFound
 from etcd_dr.hints import ShellCommand, format_flags, hint
 from etcd_dr.workflows.keys.kubernetes_guard import check_kubernetes_range
 from etcd_dr.workflows.keys.past import PastRange
-from etcd_dr.workflows.keys.plan import open_restore_plan
+from etcd_dr.workflows.keys.plan import KeyRestorePlan, open_restore_plan
 from etcd_dr.workflows.keys.restore import PlannedKeyRestore
 
 _MAX_OTHER_DELETIONS = 3
@@ -122,12 +123,24 @@ def restore_keys(invocation: Invocation, options: KeysRestoreOptions) -> int:
         plan = stack.enter_context(
             open_restore_plan(past, writer.client, mode, to_prefix, writer.toolset.scratch, writer.context)
         )
+        reject_outdated_overwrites(_outdated_overwrites(plan, past))
         restore = PlannedKeyRestore(plan, past, request, resumes, query=query)
         writer.show_plan(restore)
         _warn_about_source(invocation, options, restore)
         status = writer.run(restore, repeat_command=_restore_command(options, past.pinned))
         _report_other_deletions(invocation, options, past)
         return status
+
+
+def _outdated_overwrites(plan: KeyRestorePlan, past: PastRange) -> list[str]:
+    """Return the keys under a prefix that the plan overwrites with a version that may be outdated."""
+    if past.damage is None or past.key_range.is_single_key:
+        return []
+    return [
+        escape_bytes(entry.key)
+        for entry in plan.entries(KeyAction.OVERWRITE)
+        if entry.wanted and past.damage.affects(entry.wanted.revision, past.revision)
+    ]
 
 
 def _requested_query(options: KeysRestoreOptions) -> PastQuery:

@@ -7,17 +7,20 @@ snapshot are checked, but the snapshot is never uploaded to the store or recorde
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from datetime import datetime
+from itertools import chain
 from pathlib import Path
 from typing import Protocol
 
 from etcd_dr import boltdb
+from etcd_dr.boltdb.salvage import has_meta_page, open_salvage
+from etcd_dr.domain.keys.damage import DatabaseDamage
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import escape_unprintable, format_timestamp
-from etcd_dr.errors import EtcdError, NoUsableMember, SnapshotDamaged
+from etcd_dr.errors import EtcdError, NoUsableMember, SnapshotDamaged, UnsupportedFormat
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
@@ -60,6 +63,7 @@ class OpenDatabase:
     taken_at: datetime | None = None
     snapshot: Snapshot | None = None
     """The stored snapshot that the database was read or built from."""
+    damage: DatabaseDamage | None = None
 
     @property
     def headline(self) -> str:
@@ -67,35 +71,60 @@ class OpenDatabase:
         return escape_unprintable(f"{self.name}{taken}, revision {self.versions.revision}")
 
 
-@contextmanager
-def open_examined(path: Path, *, name: str, taken_at: datetime | None, context: Context) -> Iterator[OpenDatabase]:
-    """Check a database file for damage, and then open it. Raises SnapshotDamaged if the file is damaged.
+def find_problem(path: Path, context: Context) -> str | None:
+    """Check a database file, and describe its first problem. Return None if the file can be read in the usual way.
 
-    The check comes first, because the pages of a damaged file can reference each other in a cycle.
+    A damaged meta page counts as a problem, because bbolt then silently uses the previous transaction.
     """
     examination = boltdb.examine(path, live_keys=False, stop=context.raise_if_cancelled)
-    if not examination.is_intact:
-        first = next(iter(examination.errors), None)
-        raise SnapshotDamaged(
-            f"the database is damaged: {first.code} at {first.location}"
-            if first
-            else "cannot read the complete database",
-            subject=name,
-            next_step=hint(
-                "Choose another snapshot:",
-                ShellCommand("etcd-dr snapshot list"),
-            ),
-        )
-    with boltdb.open_versions(path) as versions:
-        yield OpenDatabase(versions, name, taken_at)
+    meta_findings = (finding for finding in examination.findings if finding.code.startswith("meta."))
+    if (first := next(chain(examination.errors, meta_findings), None)) is not None:
+        return f"the database is damaged: {first.code} at {first.location}"
+    return None if examination.is_intact else "cannot read the complete database"
+
+
+@contextmanager
+def open_examined(
+    path: Path, *, name: str, taken_at: datetime | None, context: Context, allow_damage: bool = True
+) -> Iterator[OpenDatabase]:
+    """Check a database file for damage, and then open it or its intact pages. The caller must report `damage`.
+
+    The check comes first, because the pages of a damaged file can reference each other in a cycle. Raises
+    SnapshotDamaged if no key can be read.
+    """
+    if (problem := find_problem(path, context)) is None:
+        with boltdb.open_versions(path) as versions:
+            yield OpenDatabase(versions, name, taken_at)
+        return
+    if allow_damage:
+        with open_salvage(path, problem=problem, stop=context.raise_if_cancelled) as salvage:
+            if salvage is not None:
+                yield OpenDatabase(salvage.versions, name, taken_at, damage=salvage.versions.damage)
+                return
+    raise SnapshotDamaged(
+        problem, subject=name, next_step=hint("Choose another snapshot:", ShellCommand("etcd-dr snapshot list"))
+    )
 
 
 @contextmanager
 def open_file(path: Path, *, dependencies: UnwrapDependencies) -> Iterator[OpenDatabase]:
-    with unwrap_file(path, name=str(path), dependencies=dependencies) as plain:
-        taken_at = plain.name.taken_at or plain.changed_at
-        with open_examined(plain.path, name=str(path), taken_at=taken_at, context=dependencies.context) as database:
-            yield database
+    name = str(path)
+    context = dependencies.context
+    with ExitStack() as stack:
+        try:
+            plain = stack.enter_context(unwrap_file(path, name=name, dependencies=dependencies))
+        except UnsupportedFormat as error:
+            # A database is recognized by its meta pages, so one that has lost both has an unknown format.
+            if has_meta_page(path):
+                raise
+            try:
+                database = stack.enter_context(open_examined(path, name=name, taken_at=None, context=context))
+            except SnapshotDamaged:
+                raise error from None
+        else:
+            taken_at = plain.name.taken_at or plain.changed_at
+            database = stack.enter_context(open_examined(plain.path, name=name, taken_at=taken_at, context=context))
+        yield database
 
 
 @contextmanager
@@ -136,7 +165,9 @@ def open_live_snapshot(dependencies: LiveSnapshotDependencies) -> Iterator[OpenD
                 continue
             name = f"live etcd at {endpoint}"
             taken_at = context.clock.now()
-            with open_examined(plain.path, name=name, taken_at=taken_at, context=context) as database:
+            with open_examined(
+                plain.path, name=name, taken_at=taken_at, context=context, allow_damage=False
+            ) as database:
                 yield database
                 return
     raise NoUsableMember(

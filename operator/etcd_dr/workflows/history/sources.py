@@ -16,6 +16,7 @@ from datetime import datetime
 from typing import Self
 
 from etcd_dr.domain.database import KeyVersion
+from etcd_dr.domain.keys.damage import DatabaseDamage
 from etcd_dr.domain.keys.history import format_revisions
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.timeline import ObservedChange
@@ -46,6 +47,7 @@ class HistorySource(ABC):
     from_argument: str | None = None
     taken_at: datetime | None = None
     cluster_id: int | None = None
+    damage: DatabaseDamage | None = None
 
     @property
     @abstractmethod
@@ -127,6 +129,7 @@ class DatabaseSource(RangeSource):
             from_argument=from_argument,
             taken_at=database.taken_at,
             cluster_id=cluster_id_of(database.snapshot) if database.snapshot else None,
+            damage=database.damage,
             load=lambda: database.versions,
         )
 
@@ -154,7 +157,7 @@ class DatabaseSource(RangeSource):
         return reverse_changes(skip_updates(newest_first, key_range), scratch)
 
     def is_complete_at(self, revision: int) -> bool:
-        return self.versions.is_complete_at(revision)
+        return self.versions.is_complete_at(revision) and not (self.damage and self.damage.affects(0, revision))
 
 
 @dataclass(kw_only=True)

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from etcd_dr.domain.database import KeyVersion
+from etcd_dr.domain.keys.damage import DatabaseDamage
 from etcd_dr.domain.keys.history import PastQuery, RangeDeletion
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.text import escape_unprintable, format_timestamp
@@ -75,7 +76,7 @@ class PastRange:
 
     Attributes:
         taken_at: A time at which the range had this state, if one is known.
-        is_complete: False if keys may be missing, because the state was reconstructed from a partial WAL.
+        is_complete: False if keys may be missing, because the source is damaged or has only a partial WAL.
         pinned: Selects exactly this state again later. It contains no relative time and no `latest`.
         deletion: The deletion that `--before-deletion` selected.
         other_deletions: Earlier deletions with keys that are still missing, newest first.
@@ -95,6 +96,7 @@ class PastRange:
     other_deletions: tuple[RangeDeletion, ...] = ()
     unsearched_until: int = 0
     newer_source_error: EtcdDrError | None = None
+    damage: DatabaseDamage | None = None
 
     @property
     def headline(self) -> str:

@@ -299,7 +299,13 @@ class RangeSearch:
                 primary = _retry_after_compaction(lambda: read(self._open_primary(), None))
                 source = primary.source
                 self.sources.searched.append(source.describe())
-                if not (source.is_complete_at(source.after) and source.is_complete_at(source.until)):
+                if source.damage is not None and source.damage.lost:
+                    self.sources.gaps.append(
+                        HistoryGap(
+                            f"the database is damaged, so changes in {source.damage.format_lost()} may be missing"
+                        )
+                    )
+                elif not (source.is_complete_at(source.after) and source.is_complete_at(source.until)):
                     self.sources.gaps.append(
                         HistoryGap("the WAL is incomplete, so some keys and deletions may be missing")
                     )
@@ -348,14 +354,26 @@ class RangeSearch:
             open_key_table(versions or source.state_at(self.key_range, revision), scratch=self.scratch)
         )
         is_complete = bool(versions) or source.is_complete_at(revision)
-        if not is_complete:
+        if source.damage is not None and source.damage.affects(0, revision):
+            is_complete = False  # The damage was reported when the source was opened.
+        elif not is_complete:
             self.sources.warn(
                 f"the state at revision {revision} was reconstructed from an incomplete WAL. Keys may be missing, and "
                 "revision numbers may differ from those that etcd assigned."
             )
         taken_at = source.taken_at if revision == source.until else None
         pinned = PastQuery(from_=source.from_argument, revision=revision)
-        return PastRange(self.key_range, keys, source.name, revision, taken_at, source.cluster_id, is_complete, pinned)
+        return PastRange(
+            self.key_range,
+            keys,
+            source.name,
+            revision,
+            taken_at,
+            source.cluster_id,
+            is_complete,
+            pinned,
+            damage=source.damage,
+        )
 
     def _times_of(self, changes: Iterable[tuple[int, bytes]]) -> dict[int, datetime]:
         if self.searches_store and (wanted := set(changes)) and self.sources.store is not None:

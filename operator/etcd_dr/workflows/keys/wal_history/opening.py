@@ -1,7 +1,7 @@
 """Opens the key history in an etcd member's data directory, or in a copy of it.
 
 The write-ahead log (WAL) is read last, so that it is at least as recent as the database. If either the database or the
-WAL is unusable, it is skipped with a warning.
+WAL is unusable, it is skipped with a warning. The intact pages of a damaged database are used.
 """
 
 from __future__ import annotations
@@ -11,18 +11,21 @@ import os
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
 from etcd_dr import boltdb
 from etcd_dr.boltdb.peek import EmptyDatabase, FileVersions, peek
+from etcd_dr.boltdb.salvage import Salvage, open_salvage
 from etcd_dr.boltdb.single_pages import PeekFailed
+from etcd_dr.domain.keys.damage import DatabaseDamage, LostRevisions
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import SnapshotDamaged
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import ScratchSpace
-from etcd_dr.workflows.history.databases import OpenDatabase
+from etcd_dr.workflows.history.databases import OpenDatabase, find_problem
 from etcd_dr.workflows.keys.data_directory import (
     MemberDataPaths,
     database_at_rest,
@@ -30,9 +33,11 @@ from etcd_dr.workflows.keys.data_directory import (
     modified_at,
     translate_os_errors,
 )
+from etcd_dr.workflows.keys.wal_history.damaged import combine_with_wal
 from etcd_dr.workflows.keys.wal_history.versions import MemberWal, WalHistory, exempt_from_gc, open_wal
 
 _TOO_BUSY = "the database kept changing while it was being copied (to read from a running member, use --from now)"
+_USUAL_PAGE_BYTES = 4096
 
 
 @contextmanager
@@ -48,6 +53,8 @@ def open_data_directory(
     with ExitStack() as stack:
         problem = "the database is missing"
         versions: FileVersions | None = None
+        salvage: Salvage | None = None
+        damage: DatabaseDamage | None = None
         applied = 0
         taken_at = datetime.fromtimestamp(0, UTC)
         if paths.database is not None:
@@ -58,6 +65,12 @@ def open_data_directory(
                 versions, applied = _open_database(database.path, stack, context)
             except SnapshotDamaged as error:
                 problem = error.message if database.is_consistent else _TOO_BUSY
+                if database.is_consistent and not isinstance(error.__cause__, EmptyDatabase):
+                    salvage = stack.enter_context(
+                        open_salvage(database.path, problem=problem, stop=context.raise_if_cancelled)
+                    )
+                    page_count = -(-database.path.stat().st_size // _USUAL_PAGE_BYTES)
+                    damage = DatabaseDamage(problem, page_count, (LostRevisions(1, None),))
         log = MemberWal()
         stack.callback(gc.unfreeze)
         with exempt_from_gc():
@@ -65,7 +78,7 @@ def open_data_directory(
                 with translate_os_errors(paths.path):
                     taken_at = max(taken_at, *map(modified_at, list_wal_files(paths.wal)))
                     log = stack.enter_context(open_wal(paths.wal, stop=context.raise_if_cancelled))
-            if versions is None and not log.first:
+            if versions is None and salvage is None and not log.first:
                 raise SnapshotDamaged(
                     f"{problem}, and there is no readable WAL",
                     subject=name,
@@ -74,10 +87,23 @@ def open_data_directory(
                         ShellCommand("etcd-dr snapshot list"),
                     ),
                 )
-            history = WalHistory(log, versions, applied=applied, on_undecided=warn_undecided)
-        for warning in _warnings(paths, log, history, problem="" if versions is not None else problem, applied=applied):
+            if salvage is not None:
+                history, damage = combine_with_wal(salvage, log, on_undecided=warn_undecided)
+                applied = salvage.applied_index
+            else:
+                history = WalHistory(log, versions, applied=applied, on_undecided=warn_undecided)
+                damage = damage and _before_wal(damage, log, history)
+        has_database = versions is not None or salvage is not None
+        for warning in _warnings(paths, log, history, problem="" if has_database else problem, applied=applied):
             warn(f"{name}: {warning}")
-        yield OpenDatabase(history, name, taken_at)
+        yield OpenDatabase(history, name, taken_at, damage=damage)
+
+
+def _before_wal(damage: DatabaseDamage, log: MemberWal, history: WalHistory) -> DatabaseDamage | None:
+    """Limit the damage of a completely unreadable database to the revisions that are not in the WAL."""
+    if log.is_complete:
+        return None
+    return replace(damage, lost=(LostRevisions(1, max(1, history.compact_revision)),)) if history.is_exact else damage
 
 
 def _warnings(
@@ -104,12 +130,8 @@ def _open_database(path: Path, stack: ExitStack, context: Context) -> tuple[File
         raise SnapshotDamaged("the database is empty") from error
     except PeekFailed as error:
         raise SnapshotDamaged(f"the database is damaged: {error}") from error
-    examination = boltdb.examine(path, live_keys=False, stop=context.raise_if_cancelled)
-    if not examination.is_intact:
-        first = next(iter(examination.errors), None)
-        raise SnapshotDamaged(
-            f"the database is damaged: {first.code} at {first.location}" if first else "the database is damaged"
-        )
+    if (problem := find_problem(path, context)) is not None:
+        raise SnapshotDamaged(problem)
     # If the applied index is unknown, treat all entries as applied, so that no entry is replayed twice.
     applied = sys.maxsize if peeked.consistent_index is None and peeked.revision > 1 else peeked.consistent_index or 0
     return stack.enter_context(boltdb.open_versions(path)), applied

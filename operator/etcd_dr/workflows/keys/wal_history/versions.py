@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from functools import cached_property
-from itertools import groupby, takewhile
+from itertools import chain, groupby, takewhile
 from operator import attrgetter, itemgetter
 from pathlib import Path
 
@@ -208,7 +208,8 @@ class WalHistory:
             self._newer = replay_wal(steps, keys, start_revision=1 if log.is_complete else None)
         else:
             steps = self._newer_steps(applied)
-            keys = KeyStates(_initial_key_states(database, steps), is_complete=True)
+            is_complete = database.is_complete_at(database.revision)
+            keys = KeyStates(initial_key_states(database, steps), is_complete=is_complete)
             self._newer = replay_wal(steps, keys, start_revision=database.revision)
         self.revision = max(self._newer.end_revision, 1)
         if self._newer.undecided:
@@ -315,6 +316,8 @@ class WalHistory:
         has_base = self._database is not None and revision >= self._database.compact_revision
         if not has_base and not self._log.is_complete:
             return False
+        if has_base and self._database is not None and not self._database.is_complete_at(revision):
+            return False
         replay = self._newer if has_base or self._database is None else self._older
         return replay.is_exact and all(change.is_certain for change in replay.changes if change.revision <= revision)
 
@@ -369,12 +372,7 @@ class WalHistory:
         return indexes
 
     def _version(self, change: KeyChange) -> KeyVersion:
-        life = change.state
-        if life is None:
-            return KeyVersion(change.key, change.revision, None)
-        created = 0 if life.created == UNKNOWN else life.created
-        version = 0 if life.version == UNKNOWN else life.version
-        return KeyVersion(change.key, change.revision, self._value(change.key, life.put), created, version, life.lease)
+        return to_version(change, self._value(change.key, change.state.put) if change.state else None)
 
     def _value(self, key: bytes, put: WalPut) -> bytes | None:
         if put.value_offset != _IN_DATABASE or self._database is None:
@@ -382,7 +380,16 @@ class WalHistory:
         return self._database.versions_at({key: self._database.revision})[key].value
 
 
-def _initial_key_states(database: FileVersions, steps: Sequence[WalOperation]) -> dict[bytes, LiveKeyState | None]:
+def to_version(change: KeyChange, value: bytes | None) -> KeyVersion:
+    life = change.state
+    if life is None:
+        return KeyVersion(change.key, change.revision, None)
+    created = 0 if life.created == UNKNOWN else life.created
+    version = 0 if life.version == UNKNOWN else life.version
+    return KeyVersion(change.key, change.revision, value, created, version, life.lease)
+
+
+def initial_key_states(database: FileVersions, steps: Sequence[WalOperation]) -> dict[bytes, LiveKeyState | None]:
     if not steps:
         return {}
     operations = [operation for step in steps for operation in flatten_operations(step)]
@@ -419,7 +426,7 @@ def _revisions_by_value(database: FileVersions, since: int) -> StoredRevisions:
     """
     revisions: dict[tuple[bytes, int], int] = {}
     live = (KeyVersion.parse(record) for _, record in database.live())
-    for version in (*database.changes(), *takewhile(lambda version: version.revision > since, live)):
+    for version in chain(database.changes(), takewhile(lambda version: version.revision > since, live)):
         if version.value is not None:
             fingerprint = (version.key, hash(version.value))
             revisions[fingerprint] = version.revision if revisions.get(fingerprint) in (None, version.revision) else 0
