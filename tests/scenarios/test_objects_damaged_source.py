@@ -39,8 +39,10 @@ def damaged_file(tmp_path: Path) -> Path:
 @pytest.mark.parametrize(
     ("edited", "selection", "status"),
     [
-        pytest.param("map-00", ["-n", "shop", "--overwrite"], UsageError.exit_status, id="may be outdated"),
-        pytest.param("map-59", ["-n", "shop", "--overwrite"], 0, id="written after the lost page"),
+        pytest.param(
+            "map-00", ["-n", "shop", "--kind=cm", "--overwrite"], UsageError.exit_status, id="may be outdated"
+        ),
+        pytest.param("map-59", ["-n", "shop", "--kind=cm", "--overwrite"], 0, id="written after the lost page"),
         pytest.param("map-00", ["-n", "shop", "configmap/map-00"], 0, id="specified by name"),
         pytest.param("map-00", ["-n", "shop"], 0, id="not reverted"),
     ],
