@@ -333,6 +333,9 @@ class FileVersions:
         lookups = (records_up_to(self._read_at, [self.revision >> shift]) for shift in range(max_count))
         return dict(max(records.items()) for records in lookups if records)
 
+    def records_up_to(self, revisions: Iterable[int]) -> dict[bytes, bytes]:
+        return records_up_to(self._read_at, revisions)
+
     def records_at(self, revision_keys: Iterable[bytes]) -> dict[bytes, bytes]:
         """Look up records by revision key. Records removed by compaction are omitted."""
         pages, buckets = open_buckets(self._read_at)

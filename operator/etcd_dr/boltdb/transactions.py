@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from etcd_dr.boltdb.findings import Findings
-from etcd_dr.boltdb.single_pages import HEAD_BYTES, META_FLAG, PAGE_HEADER, read_meta
+from etcd_dr.boltdb.single_pages import HEAD_BYTES, META_FLAG, PAGE_HEADER, PeekFailed, ReadAt, read_meta
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,11 +21,18 @@ class Transaction:
     id: int
     page: bytes
 
+    @property
+    def meta_pages(self) -> bytes:
+        return b"".join(PAGE_HEADER.pack(number, META_FLAG, 0, 0) + self.page for number in (0, 1))
+
 
 def list_transactions(path: Path) -> list[Transaction]:
     """Return the transactions whose meta pages are valid, newest first."""
     with path.open("rb") as file:
-        head = file.read(HEAD_BYTES)
+        return _parse_transactions(file.read(HEAD_BYTES))
+
+
+def _parse_transactions(head: bytes) -> list[Transaction]:
     newest = read_meta(memoryview(head), data_size=len(head), findings=Findings())
     if newest is None:
         return []
@@ -41,8 +48,15 @@ def list_transactions(path: Path) -> list[Transaction]:
 def select_transaction(path: Path, transaction: Transaction) -> None:
     """Write a transaction to both meta pages, so that every reader uses it. No other page is changed."""
     with path.open("r+b") as file:
-        for number in (0, 1):
-            file.write(PAGE_HEADER.pack(number, META_FLAG, 0, 0) + transaction.page)
+        file.write(transaction.meta_pages)
+
+
+def previous_transaction_reader(read_at: ReadAt) -> ReadAt:
+    """Return a reader for which the older meta page is the current one. Raises PeekFailed if there is none."""
+    transactions = _parse_transactions(bytes(read_at(0, HEAD_BYTES)))
+    if not transactions:
+        raise PeekFailed("no valid meta page")
+    return lambda offset, count: read_at(offset, count) if offset else transactions[-1].meta_pages
 
 
 def truncate_after_pages(path: Path) -> None:

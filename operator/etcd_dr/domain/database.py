@@ -240,6 +240,18 @@ class DatabaseStatus:
     def versions(self) -> StoredVersions:
         return StoredVersions(self.cluster_version, self.storage_version, self.downgrade_to)
 
+    def to_peek(self) -> DatabasePeek:
+        return DatabasePeek(
+            revision=self.current_revision,
+            consistent_index=self.consistent_index,
+            term=self.term,
+            peer_urls={member.id: member.peer_urls for member in self.members},
+            members=self.members,
+            raft=self.raft,
+            removed_ids=frozenset(self.removed_member_ids),
+            versions=self.versions,
+        )
+
     def stored_members(self, *, own_id: int | None = None) -> StoredMembers:
         return StoredMembers.of(self.members, self.raft, removed_ids=self.removed_member_ids, own_id=own_id)
 

@@ -61,7 +61,7 @@ class MemberFiles(Protocol):
     @property
     def logs(self) -> Sequence[str]: ...
 
-    def database(self) -> DatabasePeek:
+    def database(self, *, previous_transaction: bool = False) -> DatabasePeek:
         """Read the database's small metadata buckets, or raise PeekFailed if they cannot be read."""
 
     def read(self, name: str, *, limit_bytes: int | None = None) -> bytes:

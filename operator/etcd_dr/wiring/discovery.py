@@ -15,10 +15,10 @@ from urllib.parse import urlsplit
 
 from etcd_dr.adapters.connections import Endpoint, TunneledEtcd, parse_endpoint
 from etcd_dr.adapters.nodes.client_certificate import ClientTls, read_client_tls
+from etcd_dr.adapters.nodes.member_files import read_member_list
 from etcd_dr.adapters.nodes.shell import NodeSession, Shell, SshShell
 from etcd_dr.adapters.nodes.ssh_tunnel import SshTunnel, allows_forwarding, try_direct_connection
 from etcd_dr.adapters.nodes.this_host import open_shell
-from etcd_dr.boltdb.single_pages import PeekFailed
 from etcd_dr.concurrency import run_all
 from etcd_dr.config.connections import (
     ControlPlaneSection,
@@ -118,8 +118,8 @@ class ClusterDetector:
         if node.setup is None:
             return ()
         control_plane = open_nodes(self._control_plane([node]), self._context.cancellation)
-        with closing(control_plane), suppress(NodeError, PeekFailed):
-            if members := control_plane.nodes[0].member_files(deadline=_NODE_SECONDS).database().members:
+        with closing(control_plane), suppress(NodeError):
+            if members := read_member_list(control_plane.nodes[0].member_files(deadline=_NODE_SECONDS)):
                 return members
         return [Member(0, name, urls, ()) for name, urls in node.setup.launch.initial_members.items()]
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Hashable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.config.target import Target
-from etcd_dr.domain.recovery.assessment import AssessmentInput, DataComparison, MemberAssessment
+from etcd_dr.domain.recovery.assessment import Assessment, AssessmentInput, DataComparison, MemberAssessment
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.ports.files import JournalStore
@@ -25,12 +25,17 @@ from etcd_dr.workflows.recovery.planning.platform import PlatformChecks
 from etcd_dr.workflows.recovery.session import RecoverySession
 from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
 
+if TYPE_CHECKING:
+    from etcd_dr.workflows.recovery.inspection.compare_members import MemberComparer
+    from etcd_dr.workflows.recovery.inspection.replay_members import ReplayedMembers
+
 
 class ConfiguredSessionDependencies:
     """Implements `SessionDependencies` using the configured adapters."""
 
     def __init__(self) -> None:
         self._comparisons: dict[Hashable, DataComparison] = {}
+        self._replays: dict[Hashable, ReplayedMembers] = {}
         self._platform_cache: dict[Hashable, Any] = {}
 
     def toolset(self, session: RecoverySession) -> ConfiguredToolset:
@@ -58,7 +63,11 @@ class ConfiguredSessionDependencies:
             journals=journal_sources(session.stores, session.cluster, state_dir=session.state_dir),
             new_nodes=[node.name for node in target.new_nodes],
         )
-        ports = replace(ports, compare_members=partial(self._compare, session, ports))
+        ports = replace(
+            ports,
+            compare_members=partial(self._compare, session, ports),
+            replay_members=partial(self._replay, session, ports),
+        )
         return RecoveryWiring.for_platform(target.control_platform).assess_ports(
             session, ports, cache=self._platform_cache
         )
@@ -67,22 +76,22 @@ class ConfiguredSessionDependencies:
         self, session: RecoverySession, ports: AssessPorts, inputs: AssessmentInput, members: Sequence[MemberAssessment]
     ) -> DataComparison:
         """Compare the members' databases. A command assesses the cluster several times, but copies them only once."""
-        from etcd_dr.workflows.recovery.inspection.compare_members import MemberComparer  # loads numpy
-
-        target = session.target
-        key = (target.encryption.identity_files, *((m.name, m.revision, m.applied_index) for m in members))
+        key = (session.target.encryption.identity_files, *((m.name, m.revision, m.applied_index) for m in members))
         if key not in self._comparisons:
-            comparer = MemberComparer(
-                context=session.context,
-                scratch=ConfiguredToolset(target, session.context).scratch,
-                limits=ports.limits,
-                connector=ports.connector,
-                nodes=session.control_plane.nodes if session.control_plane is not None else (),
-                archive=session.stores,
-                decoder=partial(make_decoder, target.encryption, tools=target.tools),
-            )
-            self._comparisons[key] = comparer.compare(inputs, members)
+            self._comparisons[key] = _make_comparer(session, ports).compare(inputs, members)
         return self._comparisons[key]
+
+    def _replay(
+        self, session: RecoverySession, ports: AssessPorts, inputs: AssessmentInput, assessment: Assessment
+    ) -> AssessmentInput:
+        """Replay the WALs of the stopped members, unless this command has already replayed the same files."""
+        from etcd_dr.workflows.recovery.inspection.replay_members import MemberReplayer, describe_member_files
+
+        key = (session.target.encryption.identity_files, describe_member_files(inputs, assessment))
+        if key not in self._replays:
+            replayer = MemberReplayer(_make_comparer(session, ports), self.toolset(session))
+            self._replays[key] = replayer.replay(inputs, assessment)
+        return self._replays[key].apply(inputs)
 
     def platform_checks(self, session: RecoverySession) -> PlatformChecks:
         return RecoveryWiring.for_platform(session.target.control_platform).checks(session.target, session.context)
@@ -105,3 +114,18 @@ class ConfiguredSessionDependencies:
             trust_unsigned=trust_unsigned,
             unselected_stores=session.unselected_stores,
         )
+
+
+def _make_comparer(session: RecoverySession, ports: AssessPorts) -> MemberComparer:
+    from etcd_dr.workflows.recovery.inspection.compare_members import MemberComparer  # loads numpy
+
+    target = session.target
+    return MemberComparer(
+        context=session.context,
+        scratch=ConfiguredToolset(target, session.context).scratch,
+        limits=ports.limits,
+        connector=ports.connector,
+        nodes=session.control_plane.nodes if session.control_plane is not None else (),
+        archive=session.stores,
+        decoder=partial(make_decoder, target.encryption, tools=target.tools),
+    )

@@ -14,7 +14,10 @@ ResultT = TypeVar("ResultT")
 
 
 def repeat_if_dropped(
-    transfer: Callable[[], ResultT], *, before_retry: Callable[[EtcdError], object], repeats_stalled: bool = False
+    transfer: Callable[[], ResultT],
+    *,
+    before_retry: Callable[[EtcdError], object] = lambda _: None,
+    repeats_stalled: bool = False,
 ) -> ResultT:
     """Return the result of `transfer`, which must start from the beginning each time that it is called.
 

@@ -13,6 +13,7 @@ The member may be running, so its files are neither modified nor locked. Three s
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import chain, repeat
 from typing import TypeVar
@@ -22,6 +23,8 @@ from etcd_dr.adapters.nodes.shell import NodeSession
 from etcd_dr.boltdb import single_pages
 from etcd_dr.boltdb.peek import peek_records
 from etcd_dr.boltdb.single_pages import PeekFailed, ReadAt
+from etcd_dr.boltdb.transactions import previous_transaction_reader
+from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.members.member_records import (
     DATABASE,
@@ -38,9 +41,12 @@ from etcd_dr.domain.members.member_records import (
     v2_requests,
     wal_files_after,
 )
+from etcd_dr.domain.wal_replay.cluster_records import ClusterRecords
+from etcd_dr.domain.wal_replay.raft_log import RaftLog
 from etcd_dr.domain.write_ahead_log import (
     WAL_HEAD_BYTES,
     WalUnreadable,
+    is_first_wal,
     parse_wal_file,
     read_wal_identity,
     read_written_wal,
@@ -120,6 +126,19 @@ def read_member_records(files: MemberFiles, *, member_id: int | None, reads_log:
             lambda: _find_v2_requests(files, after_index=snapshot.index if snapshot else 0), LOG, errors
         )
     return MemberRecords(member_id, database, snapshot, requests or (), errors)
+
+
+def read_member_list(files: MemberFiles) -> Sequence[Member]:
+    """Return the members that the database lists. If it is damaged, its previous transaction or the WAL is used."""
+    for previous_transaction in (False, True):
+        with suppress(PeekFailed):
+            if members := files.database(previous_transaction=previous_transaction).members:
+                return members
+    cluster = ClusterRecords()
+    log = RaftLog(filter(is_first_wal, files.logs), files.read)
+    if (section := log.layout(since_index=0).section_at(0)) is not None:
+        cluster.apply(log.entries(section, after=0, up_to=section.commit_index))
+    return list(cluster.members.values())
 
 
 def read_v2_keys(files: MemberFiles) -> set[str]:
@@ -231,7 +250,7 @@ class ShellMemberFiles:
         self.snapshots: Sequence[str] = [name for kind, name in listing if kind == "snap"]
         self.logs: Sequence[str] = [name for kind, name in listing if kind == "wal"]
 
-    def database(self) -> DatabasePeek:
+    def database(self, *, previous_transaction: bool = False) -> DatabasePeek:
         database = f"{self._snap_dir}/db"
         head = b""
 
@@ -250,7 +269,7 @@ class ShellMemberFiles:
             head = output[size:]
             return output[offset - first * _BLOCK_BYTES : size][:count]
 
-        return peek_live_database(read_at)
+        return peek_live_database(previous_transaction_reader(read_at) if previous_transaction else read_at)
 
     def read(self, name: str, *, limit_bytes: int | None = None) -> bytes:
         if limit_bytes is not None:

@@ -10,14 +10,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from enum import StrEnum
 
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.cluster import Member, format_etcd_id
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
-from etcd_dr.domain.database import HashKv
+from etcd_dr.domain.database import DatabasePeek, HashKv
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.members.cluster_view import is_leaderless
 from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, Observation, ProbeResult
@@ -32,6 +32,7 @@ from etcd_dr.domain.snapshots.revision_bump import WrittenRevisions, revisions_b
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
 from etcd_dr.domain.wal_position import WalPosition
+from etcd_dr.domain.wal_replay.result import WalReplay
 from etcd_dr.errors import AccessDenied, TlsRefused
 from etcd_dr.hints import ShellCommand, hint
 
@@ -227,6 +228,28 @@ class MemberAssessment:
     @property
     def wal(self) -> WalPosition | None:
         return self.inspection.wal if self.inspection is not None else None
+
+    @property
+    def replay(self) -> WalReplay | None:
+        return self.inspection.replay.value if self.inspection is not None else None
+
+    @property
+    def readable_wal(self) -> WalPosition | None:
+        """Unlike `wal`, this position includes the entries after any damage, if the member's files were replayed."""
+        return self.replay.wal if self.replay is not None else self.wal
+
+    @property
+    def source_bytes(self) -> int | None:
+        """The size of the database from which a rebuild starts."""
+        status = self.replay.status if self.replay is not None else None
+        return max(self.database_bytes or 0, status.total_size_bytes) if status is not None else self.database_bytes
+
+    @property
+    def stored_database(self) -> DatabasePeek | None:
+        """The state of the database file itself. `data.peek` is the result of the replay, if there was one."""
+        if self.inspection is not None and self.replay is not None:
+            return self.inspection.peek_before_replay
+        return self.data.peek if self.data is not None else None
 
     @property
     def v2_paths(self) -> ProbeResult[tuple[str, ...]]:
@@ -456,6 +479,27 @@ class Assessment:
         return tuple(member for member in self.members if member.verdict.is_reachable)
 
     @property
+    def members_to_replay(self) -> tuple[MemberAssessment, ...]:
+        """The stopped members whose files may have the only copy of some writes."""
+        has_all_writes = self.regression is None and (self.has_quorum or not self.foreign_members)
+        if self.quorum in (QuorumStatus.HELD, QuorumStatus.MAY_RETURN) and has_all_writes:
+            return ()
+        stopped = ((member, member.data) for member in self.members if not member.is_live)
+        return tuple(
+            member
+            for member, data in stopped
+            if data is not None and not (data.is_empty or data.is_unused or data.has_deleted_open_files)
+        )
+
+    def peer_logs(self, member: MemberAssessment) -> dict[int, WalPosition]:
+        """Return the WAL positions of the other members that share the member's Raft log, by member ID."""
+        if not member.has_cluster_data:
+            return {}
+        peers = (peer for peer in self.members if peer.has_cluster_data and peer.name != member.name)
+        ids = ((peer.data.member_id if peer.data is not None else None, peer) for peer in peers)
+        return {data_id or peer.id or 0: peer.wal for data_id, peer in ids if peer.wal is not None}
+
+    @property
     def live_database_bytes(self) -> int:
         """The largest database size among the responding members.
 
@@ -527,7 +571,7 @@ class NodeInspection:
 
     `records` and `wal` are read only if the member's data must be compared with other copies. `v2_paths` is read
     only if the v2 API is enabled, but lists no keys. `is_new` is true if the
-    user specified the node with `--new-node`.
+    user specified the node with `--new-node`. `replay` is set only for `Assessment.members_to_replay`.
     """
 
     node: str
@@ -539,6 +583,20 @@ class NodeInspection:
     given_name: str = ""
     """The name in `--new-node`, if the platform names its nodes after their addresses."""
     v2_paths: ProbeResult[tuple[str, ...]] = NOT_PROBED
+    replay: ProbeResult[WalReplay] = NOT_PROBED
+    peek_before_replay: DatabasePeek | None = None
+
+    def with_replay(self, result: ProbeResult[WalReplay]) -> NodeInspection:
+        """Return a copy in which the member's data is its database together with its WAL."""
+        report = self.report
+        replay = result.value
+        if report is None or report.data is None or replay is None:
+            return replace(self, replay=result)
+        data = report.data
+        peek = data.peek if replay.status is None else replay.status.to_peek()
+        damage = data.damage or (replay.damage if data.database_bytes is not None else "")
+        state = replace(self.node_state, value=replace(report, data=replace(data, peek=peek, damage=damage)))
+        return replace(self, node_state=state, replay=result, peek_before_replay=data.peek)
 
     @property
     def is_new_machine(self) -> bool:

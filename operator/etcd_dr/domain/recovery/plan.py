@@ -21,6 +21,7 @@ from pydantic.json_schema import SkipJsonSchema
 
 from etcd_dr.domain.clients.impact import ClientImpact
 from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.etcd import DataState
@@ -339,10 +340,10 @@ def extract_plan_facts(assessment: Assessment, *, snapshot_id: str = "") -> Plan
                 verdict=(MemberVerdict.ANSWERS if m.verdict is MemberVerdict.HEALTHY else m.verdict).value,
                 data=_describe_data(m.data, m.verdict),
                 is_running=m.is_running,
-                revision=m.revision,
+                revision=m.revision if m.replay is None else _stored_revision(m.stored_database),
                 applied_index=m.applied_index,
                 peer_urls=m.peer_urls if m.id is not None else (),
-                stored_peer_urls=_stored_peer_urls(m.data),
+                stored_peer_urls=_stored_peer_urls(m.stored_database),
                 has_v2_keys=bool(m.v2_paths.value),
             )
             for m in assessment.members
@@ -370,9 +371,9 @@ def extract_stopped_facts(plan: Plan, data_by_node: Mapping[str, DataState | Non
             verdict=verdict.value,
             data=_describe_data(data, verdict),
             is_running=False,
-            revision=peek.revision if peek is not None else None,
+            revision=_stored_revision(peek),
             applied_index=peek.consistent_index if peek is not None else None,
-            stored_peer_urls=_stored_peer_urls(data),
+            stored_peer_urls=_stored_peer_urls(peek),
         )
         members.append(member)
     served_revision = max((member.revision or 0 for member in members), default=0)
@@ -380,10 +381,12 @@ def extract_stopped_facts(plan: Plan, data_by_node: Mapping[str, DataState | Non
     return plan.facts.model_copy(update=update)
 
 
-def _stored_peer_urls(data: DataState | None) -> tuple[str, ...]:
-    if data is None or data.peek is None:
-        return ()
-    return tuple(sorted(url for urls in data.peek.peer_urls.values() for url in urls))
+def _stored_revision(database: DatabasePeek | None) -> int | None:
+    return database.revision if database is not None else None
+
+
+def _stored_peer_urls(database: DatabasePeek | None) -> tuple[str, ...]:
+    return tuple(sorted(url for urls in database.peer_urls.values() for url in urls)) if database is not None else ()
 
 
 def _describe_data(data: DataState | None, verdict: MemberVerdict) -> str:

@@ -196,10 +196,20 @@ class FetchSnapshot(PlanStep):
     fits_login: bool = PASSWORD_RESET_FIELD
 
 
+class PlannedReplay(BaseModel):
+    """The last WAL entry that a rebuild keeps. Releases that cannot replay a WAL reject a step with this record."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    term: int
+    index: int
+    snapshot_id: str = Field(default="", description="the snapshot that replaces the member's database, if any")
+
+
 class FetchSurvivor(PlanStep):
     """Download and verify a surviving member's data.
 
-    If the member is running, the data is read through its API. Otherwise, the database file is copied from its node.
+    If the member is running, the data is read through its API. Otherwise, its database and WAL are copied and combined.
     """
 
     activity = StepActivity(Purpose.ANY, "prepare the new data")
@@ -214,9 +224,11 @@ class FetchSurvivor(PlanStep):
         default="", description="the member's client URL; empty if its database file is copied from the node"
     )
     fits_login: bool = PASSWORD_RESET_FIELD
+    replay: PlannedReplay | None = Field(default=None, exclude_if=lambda value: value is None)
 
     def placeholder_values(self) -> dict[str, Any]:
-        source = f"a snapshot from {self.endpoint}" if self.endpoint else "the database file on its node"
+        files = "the database file on its node" if self.replay is None else "the database and the WAL on its node"
+        source = f"a snapshot from {self.endpoint}" if self.endpoint else files
         return super().placeholder_values() | {"source": source}
 
 

@@ -27,20 +27,24 @@ class WalReplay:
         wal: How far the readable entries of the WAL reach. Its `problem` is set if later entries may be missing.
         status: The verified result, or None if no complete state can be built. Its applied index and term are those of
             the last entry that it includes.
+        applied_term: The term of that entry, which the database of etcd 3.4 does not record. It is 0 if unknown.
         base: The state from which the result was built.
         snapshot_id: The stored snapshot that served as the base, if any.
         added_revisions: The number of revisions that the WAL has added to the base.
         damage: Why the last transaction of the member's database is unusable, or an empty string.
         obstacle: Why the WAL was not replayed to its end, or an empty string.
+        can_be_retried: Whether the obstacle is on this machine, such as a missing program or key, and not in the files.
     """
 
     wal: WalPosition
     status: DatabaseStatus | None = None
+    applied_term: int = 0
     base: BaseState = BaseState.DATABASE
     snapshot_id: str = ""
     added_revisions: int = 0
     damage: str = ""
     obstacle: str = ""
+    can_be_retried: bool = False
 
     @property
     def applied_index(self) -> int:

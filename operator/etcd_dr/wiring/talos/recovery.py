@@ -43,7 +43,7 @@ class TalosRecoveryWiring(RecoveryWiring):
             read_configs=partial(stored_configs, target, context, session.stores),
             read_data=partial(read_talos_data, dependencies=TalosToolset(target, context, session.stores), cache=cache),
         )
-        return replace(ports, control_plane=nodes, new_nodes=list(names), evidence_reader=reader, compare_members=None)
+        return replace(ports, control_plane=nodes, new_nodes=list(names), evidence_reader=reader)
 
     def checks(self, target: Target, context: Context) -> PlatformChecks:
         return TalosChecks(open_fleet=partial(talos_nodes, target.require_talos(), context))

@@ -15,7 +15,8 @@ from etcd_dr.domain.recovery.planning import method_choice as rules
 from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
 from etcd_dr.domain.recovery.planning.method_order import is_serving_without_data_loss, method_for_new_machines
 from etcd_dr.domain.recovery.planning.planner import build_no_method_error
-from etcd_dr.errors import Cancelled, EtcdDrError, NothingPossible, RecoveryLocked
+from etcd_dr.domain.recovery.planning.remaining_data import describe_remaining_data
+from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, NothingPossible, RecoveryLocked
 from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
 from etcd_dr.workflows.recovery.dialog import CANCELED_WITHOUT_CHANGES, RecoveryDialog, RestoreRequest
 from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
@@ -156,6 +157,11 @@ def _choose_with_prompts(selection: Selection, request: RestoreRequest, dialog: 
             )
         dialog.show_assessment(selection.overview)
 
+    if any(
+        member.replay is not None and member.replay.can_be_retried for member in selection.overview.assessment.members
+    ):
+        selection = _ask_for_key(selection, dialog)  # The WAL may continue an encrypted snapshot.
+
     if request.offers_all_methods:
         method = _ask_among_all_methods(selection, dialog)
     else:
@@ -185,10 +191,23 @@ def _with_method(selection: Selection, method: Candidate) -> Selection:
 def _raise_if_restore_is_blocked(selection: Selection, request: RestoreRequest) -> None:
     overview = selection.overview
     if not overview.restore.is_possible:
-        selection.session.target.require_store()
+        _require_store(selection)
     rules.raise_if_restore_is_blocked(
         overview.assessment, overview.restore, selection.choice.options, command=request.command
     )
+
+
+def _require_store(selection: Selection) -> None:
+    try:
+        selection.session.target.require_store()
+    except ConfigError as error:
+        if not (advice := describe_remaining_data(selection.overview.assessment)):
+            raise
+        raise ConfigError(
+            "no member has complete data, and no store is configured",
+            subject=selection.overview.assessment.cluster,
+            next_step=hint(advice, "If the cluster has a store, use it instead.", error.next_step),
+        ) from error
 
 
 def _ask_among_all_methods(selection: Selection, dialog: RecoveryDialog) -> Candidate:

@@ -198,7 +198,7 @@ class RecoverySession:
         if not self.target.has_members and self.control_plane is None:
             return None
         try:
-            ports = replace(self.dependencies.for_assessment(self), compare_members=None)
+            ports = replace(self.dependencies.for_assessment(self), compare_members=None, replay_members=None)
             return CurrentClusterState.of(assess_cluster(ports, self.cluster).assessment)
         except (ConfigError, FileUnreadable) as error:
             reason = f"cannot check the cluster from this machine: {error}"

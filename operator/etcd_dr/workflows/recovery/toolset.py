@@ -6,7 +6,7 @@ from typing import Protocol
 
 from etcd_dr.domain.snapshots.keys import AvailableKeys
 from etcd_dr.ports.files import FileSink
-from etcd_dr.ports.programs import EtcdPrograms, Restorer
+from etcd_dr.ports.programs import EtcdPrograms, LogReplayer, Restorer
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.external_backups.scan import ExternalBackupDependencies
 from etcd_dr.workflows.readiness.ownership import OwnershipDependencies
@@ -28,6 +28,9 @@ class RecoveryToolset(
 
     @property
     def restorer(self) -> Restorer: ...
+
+    @property
+    def replayer(self) -> LogReplayer: ...
 
     def with_archive(self, archive: Archive) -> RecoveryToolset:
         """Return the same dependencies for another store."""

@@ -37,13 +37,19 @@ from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.files import ScratchFile
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.reconnect import repeat_if_dropped
+from etcd_dr.workflows.recovery.inspection.compare_members import MemberComparer
 from etcd_dr.workflows.recovery.inspection.member_data import members_with_relevant_wal, read_samples
+from etcd_dr.workflows.recovery.inspection.replay_members import (
+    MemberReplayDependencies,
+    MemberReplayer,
+    ReplayedMembers,
+)
 from etcd_dr.workflows.talos.disaster_copy import DisasterCopyDependencies
 from etcd_dr.workflows.talos.machine_configs import read_node_config
 from etcd_dr.workflows.talos.member_reader import open_member
 
 
-class TalosDataDependencies(DisasterCopyDependencies, Protocol):
+class TalosDataDependencies(DisasterCopyDependencies, MemberReplayDependencies, Protocol):
     @property
     def archive(self) -> Archive: ...
 
@@ -59,7 +65,7 @@ class _CopiedData:
     wal: WalPosition | None = None
 
 
-CopyCache = dict[Hashable, tuple[Mapping[str, _CopiedData], DataComparison]]
+CopyCache = dict[Hashable, tuple[Mapping[str, _CopiedData], ReplayedMembers]]
 """A command assesses the cluster several times, but copies unchanged databases only once."""
 
 
@@ -73,9 +79,9 @@ def read_talos_data(
     key = (len(inputs.snapshots), assessment.quorum, *inputs.member_faults, *states)
     if key not in cache:
         copied = _read_databases(members, inputs, assessment, dependencies)
-        cache[key] = copied, _compare_members(_with_data(inputs, assessment, copied), dependencies)
-    copies, comparison = cache[key]
-    return replace(_with_data(inputs, assessment, copies), comparison=comparison)
+        cache[key] = copied, _examine_members(_with_data(inputs, assessment, copied), dependencies)
+    copies, examined = cache[key]
+    return examined.apply(_with_data(inputs, assessment, copies))
 
 
 def _read_ca_id(inputs: AssessmentInput, assessment: Assessment, dependencies: DisasterCopyDependencies) -> int | None:
@@ -92,13 +98,12 @@ def _read_ca_id(inputs: AssessmentInput, assessment: Assessment, dependencies: D
     return None
 
 
-def _compare_members(inputs: AssessmentInput, dependencies: TalosDataDependencies) -> DataComparison:
+def _examine_members(inputs: AssessmentInput, dependencies: TalosDataDependencies) -> ReplayedMembers:
+    """Replay the WALs of the stopped members, and compare the members that a recovery could keep."""
     assessment = assess(inputs)
-    members = [assessment.member(name) for name in assessment.uncompared_members]
-    if not members:
-        return DataComparison()
-    from etcd_dr.workflows.recovery.inspection.compare_members import MemberComparer  # noqa: PLC0415  # loads numpy
-
+    if not assessment.uncompared_members and not assessment.members_to_replay:
+        return ReplayedMembers({}, {}, DataComparison())
+    members = [member for member in assessment.members if talos_report(member.report) is not None]
     with ExitStack() as stack:
         comparer = MemberComparer(
             context=dependencies.context,
@@ -109,7 +114,7 @@ def _compare_members(inputs: AssessmentInput, dependencies: TalosDataDependencie
             archive=dependencies.archive if inputs.catalog.value is not None else None,
             decoder=lambda: dependencies.decoder,
         )
-        return comparer.compare(inputs, members)
+        return MemberReplayer(comparer, dependencies).replay(inputs, assessment)
 
 
 def _members_to_copy(inputs: AssessmentInput, assessment: Assessment) -> list[MemberAssessment]:

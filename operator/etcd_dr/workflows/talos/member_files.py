@@ -38,7 +38,7 @@ class TalosMemberFiles:
         self.snapshots: Sequence[str] = [name for name in self._sizes["snap"] if name.endswith(".snap")]
         self.logs: Sequence[str] = [name for name in self._sizes["wal"] if name.endswith(".wal")]
 
-    def database(self) -> DatabasePeek:
+    def database(self, *, previous_transaction: bool = False) -> DatabasePeek:
         raise PeekFailed(
             "cannot read the database: etcd is not responding, and Talos provides access only through etcd"
         )

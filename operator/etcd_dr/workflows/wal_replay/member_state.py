@@ -51,6 +51,8 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.programs import LogReplayer
 
 _MAX_STORED_BASES = 3
+_REPLAY_MARGIN_BYTES = 256 << 20
+"""The space for the WAL files of the temporary member, and of a real member on the same disk."""
 _READ_ERRORS = (NodeFault, FileUnreadable)
 
 
@@ -180,6 +182,7 @@ class _StateBuilder:
         self._damage = "" if source.copy_database is not None else "the database is missing"
         self._copy_error: EtcdDrError | None = None
         self._obstacles: list[str] = []
+        self._can_be_retried = False
 
     def build(self) -> MemberState:
         routes = self._find_own_routes()
@@ -191,6 +194,7 @@ class _StateBuilder:
                 return self._describe(route, *self._replay(route.section, route))
             except (LocalStorageFull, SnapshotDamaged, ToolFailed, ToolMissing) as error:
                 self._obstacles.append(hint(f"the replay failed: {error.message}", error.next_step))
+                self._can_be_retried |= not isinstance(error, SnapshotDamaged)
                 shutil.rmtree(self._directory / "replay", ignore_errors=True)
         return self._without_replay(routes)
 
@@ -260,6 +264,7 @@ class _StateBuilder:
                 raise
             except EtcdDrError as error:
                 self._obstacles.append(f"cannot read snapshot {snapshot.id}, which the WAL may continue: {error}")
+                self._can_be_retried |= not isinstance(error, SnapshotDamaged)
                 continue
             status, _ = self._examine(path)
             route = self._find_route(_Base(BaseState.SNAPSHOT, path, status, None, snapshot.id)) if status else None
@@ -313,6 +318,7 @@ class _StateBuilder:
 
     def _replay(self, section: LogSection, route: _Route) -> tuple[Path, DatabaseStatus]:
         base = route.base
+        self._require_disk_space(base)
         cluster = base.cluster_records()
         cluster.apply(self._log.entries(section, after=base.index, up_to=route.last_index))
         entries = self._log.entries(section, after=base.index, up_to=route.last_index)
@@ -337,6 +343,15 @@ class _StateBuilder:
             raise SnapshotDamaged("the readable part of the WAL has no keys")
         return path, status
 
+    def _require_disk_space(self, base: _Base) -> None:
+        """Fail before the disk is full, because a running etcd may share it."""
+        needed_bytes = (base.status.total_size_bytes if base.status is not None else 0) + _REPLAY_MARGIN_BYTES
+        if shutil.disk_usage(self._directory).free < needed_bytes:
+            raise LocalStorageFull(
+                f"not enough disk space in {self._directory.parent} ({needed_bytes / 1e6:,.0f} MB required)",
+                next_step="Free up disk space. To use another directory for temporary files, set scratch_dir or TMPDIR.",
+            )
+
     def _without_replay(self, routes: Sequence[_Route]) -> MemberState:
         own = (route for route in routes if route.base.kind is not BaseState.SNAPSHOT)
         usable = [route for route in own if route.base.status is not None]
@@ -346,8 +361,8 @@ class _StateBuilder:
         if self._copy_error is not None:
             raise self._copy_error
         wal = self._position(applied_index=0)
-        obstacle = next(iter(self._obstacles), "" if wal.problem else "the WAL does not reach back to the first write")
-        return MemberState(WalReplay(wal, damage=self._damage, obstacle=obstacle))
+        obstacle = next(iter(self._obstacles), "the WAL does not have every write since the cluster was created")
+        return MemberState(WalReplay(wal, damage=self._damage, obstacle=obstacle, can_be_retried=self._can_be_retried))
 
     def _select(self, base: _Base) -> Path | None:
         if base.path is not None and base.transaction is not None:
@@ -363,12 +378,16 @@ class _StateBuilder:
         replay = WalReplay(
             wal=wal,
             status=status,
+            applied_term=(route.section.term_at(applied_index) if route.section is not None else None) or 0,
             base=route.base.kind,
             snapshot_id=route.base.snapshot_id,
             added_revisions=status.current_revision - route.base.revision,
             damage=self._damage,
             obstacle=self._explain_remainder(route) if wal.writes_after(applied_index) else "",
+            can_be_retried=self._can_be_retried,
         )
+        if route.base.path is not None and route.base.path != path:
+            route.base.path.unlink()
         return MemberState(replay, path)
 
     def _explain_remainder(self, route: _Route) -> str:

@@ -158,29 +158,6 @@ def with_missing_data(loss: Loss, regression: RevisionRegression) -> Loss:
     )
 
 
-def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: LaterWrites) -> Loss:
-    """Return the data loss caused by rebuilding the cluster from a surviving member's database.
-
-    Even if no loss is detected, recent writes may be missing for two reasons. First, the leader acknowledges a write
-    before the followers have applied it. Second, a stopped member's latest writes may exist only in its WAL, because
-    etcd commits to the database every 100 ms (defaultBatchInterval in server/storage/backend).
-    """
-    if survivor.revision is None:
-        return Loss(text="not yet known, until etcd-dr has downloaded the member's data (before it changes any node)")
-    if later.unknown_reason:
-        return Loss(text=f"all writes that are missing from {survivor.name}{later.message_suffix}")
-    if later.at_least:
-        revisions = format_count(later.at_least, "revision")
-        return Loss(text=f"at least {revisions} that the cluster committed but {survivor.name} never applied")
-
-    missing = []
-    if len(assessment.voters) > 1:
-        missing.append(f"any write that {survivor.name} had not yet applied")
-    if not survivor.verdict.is_reachable:
-        missing.append("any write that etcd had not yet flushed from its WAL to its database, usually the last 0.1 s")
-    return Loss(text=f"possibly the most recent writes ({', and '.join(missing)})") if missing else NO_LOSS
-
-
 def end_of_log_loss(
     assessment: Assessment, later: LaterWrites, *, at: datetime, segment_interval: timedelta | None
 ) -> Loss:

@@ -372,7 +372,7 @@ class _MemberEvaluator:
             self._mark_foreign(f"{location} predates the data of the running cluster. {rebootstrap_evidence}")
         elif membership_problem := self._find_membership_problem(data, findings):
             self._mark_damaged(membership_problem)
-        elif damage is None and not cluster.has_quorum and has_only_wal(data):
+        elif damage is None and not cluster.has_quorum and has_only_wal(data) and self._row.replay is None:
             self._verdict = MemberVerdict.DOWN
             self._evidence.append(
                 f"{location} has a WAL but no database. At startup, etcd tries to recreate the database from the WAL"
@@ -408,13 +408,18 @@ class _MemberEvaluator:
         return f"{ownership} ({listed.label}). The directory is a copy of that member's data"
 
     def _evaluate_database(self, data: DataState, *, is_corrupt: bool) -> None:
-        if data.peek is not None and not is_corrupt and not self._cluster.is_suspected_corrupt(self._row.id):
+        replay = self._row.replay
+        if replay is not None and replay.status is None:
+            self._evidence.insert(-1, f"the member's data is incomplete, because {replay.obstacle}")
+            return
+        is_readable = replay is not None or not is_corrupt
+        if data.peek is not None and is_readable and not self._cluster.is_suspected_corrupt(self._row.id):
             self._can_be_source = True
             revision = data.peek.revision
-            readable = (
-                f"the member's database is readable up to revision {revision} and can be used to rebuild the cluster"
-            )
-            self._evidence.insert(-1, readable)
+            state = f"the member's database is readable up to revision {revision} and"
+            if replay is not None and not replay.is_database_alone:
+                state = f"the member's data is recoverable up to revision {revision} ({replay.origin}), and"
+            self._evidence.insert(-1, f"{state} can be used to rebuild the cluster")
 
     def _mark_down(self, state: NodeReport, data: DataState) -> None:
         self._verdict = MemberVerdict.DOWN
@@ -585,7 +590,7 @@ def _find_wal_problem(member: MemberAssessment) -> str:
     If such a member starts at all, it votes as if it never had these entries, and skips new entries at their indexes.
     """
     wal = member.wal
-    peek = member.data.peek if member.data is not None else None
+    peek = member.stored_database
     if wal is None or peek is None or wal.last_index >= (peek.consistent_index or 0):
         return ""
     cause = f" ({wal.problem})" if wal.problem else ""

@@ -11,14 +11,11 @@ Revision regressions:
 - A member with a brand-new database has definitely lost its data (`domain/recovery/inspection/member_verdicts.py`). Any
   other database may have been restored intentionally, so the user decides whether to keep it.
 
-Hidden data (in a renamed directory, or only in the WAL):
+Hidden data (in a renamed directory):
 
 - A manually moved directory may be current or stale. A member started from stale data would vote despite having lost
   acknowledged writes. etcd-dr explains both cases and changes nothing.
 - Data moved aside by a recovery is obsolete, and is ignored, if the cluster has run since.
-- etcd rebuilds a missing database from the WAL at startup, but only before its first Raft snapshot (`--snapshot-count`
-  entries). After that, it exits with "failed to recover v3 backend from snapshot" and changes nothing
-  (server/etcdserver/storage/backend.go, RecoverSnapshotBackend). It is therefore safe to try starting etcd.
 - Hidden data is ignored if the cluster has quorum or can regain it, because the other members have all the data. The
   exception is a cluster with no writes, which may have been re-bootstrapped from an empty directory.
 """
@@ -35,7 +32,6 @@ from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
 from etcd_dr.domain.cluster import format_etcd_id, quorum_size
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.external_backups.ledger import group_backups_by_cluster
-from etcd_dr.domain.health.faults import has_only_wal
 from etcd_dr.domain.members.cluster_view import ClusterView, status_of
 from etcd_dr.domain.members.quorum import evaluate_quorum
 from etcd_dr.domain.nodes.etcd import DataState
@@ -436,15 +432,6 @@ def _hidden_data_problems(assessment: Assessment) -> Iterator[str]:
                     ShellCommand(f"etcd-dr recover abort {last[1]}"),
                 )
             )
-    if wal_only := [m for m in assessment.members if m.verdict is MemberVerdict.DOWN and has_only_wal(m.data)]:
-        yield (
-            hint(
-                f"the database is missing on {', '.join(m.name for m in wal_only)}, but the WAL may still "
-                "contain all data",
-                f"Start etcd on {', '.join(m.node for m in wal_only)}. At startup, etcd tries to recreate the database "
-                "from the WAL. Then run the assessment again.",
-            )
-        )
 
 
 def _move_back_hint(node: str, data: DataState) -> str:

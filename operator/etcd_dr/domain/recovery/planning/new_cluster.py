@@ -431,6 +431,11 @@ def add_fetch_step(plan: StepList, spec: NewClusterSpec) -> None:
         fields = {"fits_login": True, "title": f"{title}{_UPDATE_PASSWORD}", "check": check}
     if survivor is not None:
         endpoint = survivor.endpoint if _can_stream(plan.assessment, survivor) else ""
+        replay = survivor.replay
+        if replay is not None and replay.status is not None and not replay.is_database_alone:
+            fields["replay"] = steps.PlannedReplay(
+                term=replay.applied_term, index=replay.applied_index, snapshot_id=replay.snapshot_id
+            )
         plan.add(steps.FetchSurvivor, member=survivor.name, node=survivor.node, endpoint=endpoint, **fields)
         return
     if spec.restore_point is not None:

@@ -41,11 +41,11 @@ from etcd_dr.domain.recovery.data_loss.losses import (
     end_of_log_loss,
     explain_unknown_age,
     point_in_time_loss,
-    rebuild_loss,
     restore_loss,
     restore_loss_after_data_loss,
     with_missing_data,
 )
+from etcd_dr.domain.recovery.data_loss.rebuild_loss import rebuild_loss
 from etcd_dr.domain.recovery.inspection.platform import format_command
 from etcd_dr.domain.recovery.planning.etcd_versions import (
     VersionCompatibility,
@@ -69,6 +69,7 @@ from etcd_dr.domain.recovery.planning.source_choice import (
     describe_unreadable_stores,
     format_restore_point_flags,
     is_foreign,
+    replay_problem,
     restores_end_of_log,
     unreadable_member_notes,
 )
@@ -209,7 +210,7 @@ def _rebuild_candidate(
                 "be read while etcd is running.",
             )
             for member in choice.unreadable_members
-            if member.data is None or not member.data.is_lost_on_exit
+            if (member.data is None or not member.data.is_lost_on_exit) and not replay_problem(member)
         )
         return Candidate(
             method=RecoveryMethod.REBUILD,
@@ -274,8 +275,14 @@ def _candidate_from_member(
     loss: Loss,
 ) -> Candidate:
     rules = _rules(situation)
-    warnings = (*describe_unreadable_stores(situation.catalog.value), *situation.assessment.comparison.problems)
-    size = member.database_bytes or 0
+    warnings = _flatten_nonempty(
+        describe_unreadable_stores(situation.catalog.value),
+        situation.assessment.comparison.problems,
+        (replay_problem(member),),
+    )
+    replay = member.replay
+    origin = f"the data is built from {replay.origin}" if replay is not None and not replay.is_database_alone else ""
+    size = member.source_bytes or 0
     preconditions = first + _check_preconditions(situation, situation.rebuild_compatibility, source_bytes=size) + last
     revision = f"revision {member.revision}" if member.revision is not None else "revision not yet known"
 
@@ -291,7 +298,7 @@ def _candidate_from_member(
         target=member.name,
         summary=f"rebuild the cluster from the data of {member.name} ({revision}){suffix}",
         warnings=warnings,
-        reasons=(*warnings, *reasons),
+        reasons=_flatten_nonempty(warnings, (origin,), reasons),
         loss=loss,
         expected_seconds=rules.estimate_seconds(
             situation, source_seconds=size / situation.rates.snapshot_bytes_per_second, plain_bytes=size

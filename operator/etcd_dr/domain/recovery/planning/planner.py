@@ -44,6 +44,7 @@ from etcd_dr.domain.recovery.planning.new_cluster import NewClusterSpec
 from etcd_dr.domain.recovery.planning.new_cluster_candidates import NewClusterCandidates, build_new_cluster_candidates
 from etcd_dr.domain.recovery.planning.past_failures import find_repeated_failure
 from etcd_dr.domain.recovery.planning.platform import PlanningRules
+from etcd_dr.domain.recovery.planning.remaining_data import describe_remaining_data
 from etcd_dr.domain.recovery.planning.replacement import (
     is_stray_member,
     replaced_members,
@@ -282,6 +283,7 @@ def build_no_method_error(
         ShellCommand(f"etcd-dr recover assess --cluster {assessment.cluster}"),
         *method_hints,
         *(f"Manual step: {step}" for step in manual_steps),
+        "" if any(c.is_possible for c in candidates) else describe_remaining_data(assessment),
     )
     error = NothingPossible(problem_summary(problem), subject=assessment.cluster, next_step=next_step)
     error.methods = [

@@ -18,8 +18,9 @@ Surviving members:
 - Members are ranked by applied index, then term, then revision. Applied entries are committed and identical on all
   members (Raft's state machine safety). The term is secondary, because an isolated member increments it with every
   failed election. If an index is unknown (etcd 3.4 and older), only revisions are compared.
-- Members with incorrect data are excluded. A member that cannot start is eligible if its database is readable. Members
-  with an unreadable database are reported, because they may have newer data.
+- A stopped member's data is its database together with its WAL (`workflows/wal_replay`).
+- Members with incorrect data are excluded. A member that cannot start is eligible if its files yield a complete state.
+  Members whose files could not be examined are reported, because they may have newer data.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from etcd_dr.domain.changes.selection import RestorePointSelection, select_resto
 from etcd_dr.domain.cluster import format_etcd_id, parse_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.external_backups.ledger import group_backups_by_cluster
-from etcd_dr.domain.health.faults import has_only_wal
+from etcd_dr.domain.members.observation import NOT_PROBED
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import (
     NO_PRECONDITIONS,
@@ -513,7 +514,17 @@ def unreadable_member_notes(choice: SurvivorChoice) -> tuple[str, ...]:
     )
 
 
+def replay_problem(member: MemberAssessment) -> str:
+    """Return why the member's WAL was not replayed, if the cause is not in the member's files."""
+    result = member.inspection.replay if member.inspection is not None else NOT_PROBED
+    if result.failure is not None:
+        return hint(f"cannot copy the files of {member.name}: {result.failure.message}", result.failure.next_step)
+    return result.value.obstacle if result.value is not None and result.value.can_be_retried else ""
+
+
 def _unreadable_data_advice(assessment: Assessment, member: MemberAssessment) -> str:
+    if problem := replay_problem(member):
+        return hint(f"Note that {problem}")
     if member.data is not None and member.data.is_lost_on_exit:
         return (
             f"Do not stop etcd on {member.node}. Its data files were deleted and exist only while etcd keeps them "
@@ -524,8 +535,10 @@ def _unreadable_data_advice(assessment: Assessment, member: MemberAssessment) ->
 
 def _has_unreadable_data(member: MemberAssessment) -> bool:
     data = member.data
-    if member.verdict is MemberVerdict.DOWN:
-        return not has_only_wal(data)  # `describe_hidden_data` reports members that have only a WAL.
+    if member.verdict is MemberVerdict.DOWN or (member.verdict is MemberVerdict.DAMAGED and replay_problem(member)):
+        return True
+    if member.replay is not None:
+        return False
     return member.verdict is MemberVerdict.DAMAGED and member.is_unresponsive and data is not None and data.peek is None
 
 
@@ -587,7 +600,7 @@ def survivor_source(survivor: MemberAssessment) -> SourceChoice:
         kind="survivor",
         name=survivor.name,
         revision=survivor.revision,
-        plain_size_bytes=survivor.database_bytes,
+        plain_size_bytes=survivor.source_bytes,
         alarms=("CORRUPT", "NOSPACE"),
         has_trailer=survivor.verdict.is_reachable,
         etcd_version=survivor.version,

@@ -6,6 +6,7 @@
   again, because a concurrent write could explain the difference.
 - The members' files are read a second time, to compare their data (`member_data.py`). If a recovery could rely on one of
   several members whose hashes are not known to agree, their complete databases are compared (`compare_members.py`).
+- If a stopped member may have the only copy of some writes, its WAL is replayed on a copy (`replay_members.py`).
 - Computing a database hash blocks a member. Hashes are therefore requested only if the database is small, the cluster
   has no quorum, or there are signs that the members have diverged.
 """
@@ -67,6 +68,7 @@ from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 ValueT = TypeVar("ValueT")
 CompareMembers = Callable[[AssessmentInput, Sequence[MemberAssessment]], DataComparison]
+ReplayMembers = Callable[[AssessmentInput, Assessment], AssessmentInput]
 _GRACE_SECONDS = 1.0
 _POLL_INTERVAL_SECONDS = 0.5
 _ELECTION_WAIT_SECONDS = 10.0
@@ -120,7 +122,10 @@ class EvidenceReader:
         if inspections != inputs.inspections:
             inputs = replace(inputs, inspections=inspections)
             assessment = assess(inputs)
-        if assessment.uncompared_members and ports.compare_members is not None:
+        if assessment.members_to_replay and ports.replay_members is not None:
+            inputs = ports.replay_members(inputs, assessment)
+            assessment = assess(inputs)
+        elif assessment.uncompared_members and ports.compare_members is not None:
             members = [assessment.member(name) for name in assessment.uncompared_members]
             inputs = replace(inputs, comparison=ports.compare_members(inputs, members))
             assessment = assess(inputs)
@@ -132,8 +137,8 @@ class AssessPorts:
     """The data sources for a cluster assessment. A source is None if it is not configured.
 
     `observer` and `connector` must use the same endpoints. If `pause` is None, the assessment does not wait for a
-    leader election to finish. If `compare_members` is None, the default `evidence_reader` does not copy the
-    members' databases.
+    leader election to finish. If `compare_members` and `replay_members` are None, the default `evidence_reader` does
+    not copy the members' files.
     """
 
     context: Context
@@ -147,6 +152,7 @@ class AssessPorts:
     journals: Sequence[JournalSource] = ()
     new_nodes: Collection[str] = ()
     compare_members: CompareMembers | None = None
+    replay_members: ReplayMembers | None = None
     evidence_reader: EvidenceReader = field(default_factory=EvidenceReader)
 
 

@@ -11,7 +11,7 @@ A source that cannot be read is skipped. The result names any member that could 
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from itertools import groupby, islice
@@ -49,10 +49,10 @@ from etcd_dr.workflows.changes.read import read_segment
 from etcd_dr.workflows.pinning import connect_to_member
 from etcd_dr.workflows.reconnect import repeat_if_dropped
 from etcd_dr.workflows.transfer import read_plain, receive_stream
+from etcd_dr.workflows.wal_replay.node_files import WAL_TIMEOUT_SECONDS
 
 _MAX_DIFFERENCES = 1000
 """More differences indicate different histories instead of damage, so they are not looked up."""
-_WAL_TIMEOUT_SECONDS = 300.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,34 +86,45 @@ class MemberComparer:
     archive: Archive | None
     decoder: Callable[[], Decoder]
 
-    def compare(self, inputs: AssessmentInput, members: Sequence[MemberAssessment]) -> DataComparison:
-        """Compare the members' data. Raises only Cancelled."""
-        copies = []
+    def compare(
+        self, inputs: AssessmentInput, members: Sequence[MemberAssessment], *, copies: Mapping[str, Path] | None = None
+    ) -> DataComparison:
+        """Compare the members' data. `copies` has the databases that are already local, by node. Raises only Cancelled."""
+        paths = copies or {}
+        intact = []
         unreadable: dict[str, str] = {}
         problems: list[str] = []
         with ExitStack() as stack:
             for member in members:
                 with _recording_failure(problems, f"cannot compare the data on {member.name} with the other members"):
-                    file = stack.enter_context(self._create_scratch(member.database_bytes or 0, inputs))
-                    self._copy_database(member, file)
-                    examination = boltdb.examine(file.path, live_keys=False, status_hash=False)
+                    path = paths.get(member.node) or self.copy_database(member, inputs, stack)
+                    examination = boltdb.examine(path, live_keys=False, status_hash=False)
                     if examination.status is not None and examination.is_intact:
-                        copies.append(_DatabaseCopy(member, file.path, examination.status))
+                        intact.append(_DatabaseCopy(member, path, examination.status))
                     else:
                         details = (error.detail for error in examination.errors)
                         unreadable[member.name] = f"its database fails the check: {next(details, 'it is incomplete')}"
-            differences = list(islice(self._find_differences(copies), _MAX_DIFFERENCES + 1))
+            differences = list(islice(self._find_differences(intact), _MAX_DIFFERENCES + 1))
 
         is_complete = len(differences) <= _MAX_DIFFERENCES
         evidence = RecordEvidence()
         if differences and is_complete:
             evidence = self._collect_evidence(inputs, members, differences, problems)
-        result = judge_differences([copy.member for copy in copies], differences, evidence, is_complete=is_complete)
+        result = judge_differences([copy.member for copy in intact], differences, evidence, is_complete=is_complete)
         return replace(result, damaged={**result.damaged, **unreadable}, problems=tuple(problems))
 
+    def copy_database(self, member: MemberAssessment, inputs: AssessmentInput, stack: ExitStack) -> Path:
+        """Copy a member's database to a scratch file, which is deleted when `stack` is closed."""
+        file = stack.enter_context(self._create_scratch(member.database_bytes or 0, inputs))
+        self._copy_database(member, file)
+        return file.path
+
+    def reserve_bytes(self, inputs: AssessmentInput) -> int:
+        """Return the scratch space to leave for the members that are running on the same disk."""
+        return etcd_reserve_bytes(self.scratch.disk_space(), (inspection.report for inspection in inputs.inspections))
+
     def _create_scratch(self, size_bytes: int, inputs: AssessmentInput) -> AbstractContextManager[ScratchFile]:
-        reports = (inspection.report for inspection in inputs.inspections)
-        return self.scratch.create(expected_bytes=size_bytes + etcd_reserve_bytes(self.scratch.disk_space(), reports))
+        return self.scratch.create(expected_bytes=size_bytes + self.reserve_bytes(inputs))
 
     def _copy_database(self, member: MemberAssessment, file: ScratchFile) -> None:
         deadline = self.limits.stream_deadline(member.database_bytes or 0)
@@ -122,7 +133,9 @@ class MemberComparer:
         if not member.is_live or has_deleted_files or member.id is None or self.connector is None:
             with phase:
                 repeat_if_dropped(
-                    lambda: self._node(member).read_database(self.context.track_writes(file.append), deadline=deadline),
+                    lambda: self.node_of(member).read_database(
+                        self.context.track_writes(file.append), deadline=deadline
+                    ),
                     before_retry=lambda _: file.clear(),
                 )
             return
@@ -133,7 +146,7 @@ class MemberComparer:
         ):
             receive_stream(stream, file.append, subject=member.endpoint, context=self.context)
 
-    def _node(self, member: MemberAssessment) -> ReadableNode:
+    def node_of(self, member: MemberAssessment) -> ReadableNode:
         for node in self.nodes:
             if node.name == member.node:
                 return node
@@ -204,7 +217,7 @@ class MemberComparer:
         return records
 
     def _read_logged_puts(self, member: MemberAssessment) -> Iterator[LoggedPut]:
-        files = self._node(member).member_files(deadline=_WAL_TIMEOUT_SECONDS)
+        files = self.node_of(member).member_files(deadline=WAL_TIMEOUT_SECONDS)
         for name in filter(is_wal_name, files.logs):
             raw = files.read(name)
             for _, start, end in parse_wal_file(raw).entries:

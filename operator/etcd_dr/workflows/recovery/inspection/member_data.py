@@ -20,7 +20,6 @@ from etcd_dr.domain.recovery.assessment import (
     AssessmentInput,
     MemberAssessment,
     NodeInspection,
-    QuorumStatus,
 )
 from etcd_dr.domain.recovery.inspection.shared_history import plan_record_reads
 from etcd_dr.domain.recovery.record_samples import RecordSample, missing_revisions
@@ -78,11 +77,11 @@ def read_samples(
 
 
 def members_with_relevant_wal(assessment: Assessment) -> list[MemberAssessment]:
-    """Return the members whose WALs determine the next election, or are the only evidence of their writes."""
+    """Return the members whose WALs determine the next election or the loss, or are the only evidence of their writes."""
     members = [m for m in assessment.members if m.has_cluster_data and m.data is not None and m.data.has_wal]
     if assessment.has_quorum:
         return [member for member in members if member.revision is None and not member.is_running]
-    return [] if assessment.quorum is QuorumStatus.LOST_FOR_GOOD else members
+    return members
 
 
 def _read_wal_positions(nodes: Mapping[str, ComparableNode], assessment: Assessment) -> dict[str, WalPosition]:

@@ -59,10 +59,12 @@ from etcd_dr.workflows.pinning import pin_by_name
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.steps.node_transfers import download_from_node
 from etcd_dr.workflows.recovery.steps.promises import promised_snapshot_hash
+from etcd_dr.workflows.recovery.steps.survivor_files import save_member_state
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.commit import record_with_snapshot
 from etcd_dr.workflows.snapshots.expectations import evaluate_login, find_user, read_users
 from etcd_dr.workflows.transfer import OnDamage, ReadBackResult, fetch_snapshot, receive_stream
+from etcd_dr.workflows.wal_replay.node_files import WAL_TIMEOUT_SECONDS, node_member_files
 
 
 class SnapshotSender(Protocol):
@@ -299,24 +301,25 @@ def _is_in_trusted_catalog(manifest: Manifest, archive: Archive) -> bool:
 
 
 def fetch_survivor(step: FetchSurvivor, execution: RecoveryExecution) -> StepFacts:
-    return download_survivor(step, execution, copy_file=partial(_read_survivor, step, execution))
+    return download_survivor(step, execution, read_files=partial(_read_survivor, step, execution))
 
 
 def download_survivor(
     step: FetchSurvivor,
     execution: RecoveryExecution,
     *,
-    copy_file: Callable[[Path], Digest],
+    read_files: Callable[[Path], StepFacts],
     check: Callable[[DatabaseStatus], None] = lambda _: None,
 ) -> StepFacts:
     """Save and verify a surviving member's data.
 
-    If the member cannot send a snapshot, `copy_file` copies its database file. `check` can reject the intact database.
+    If the member cannot send a snapshot, `read_files` builds the database from its files. `check` can reject the
+    intact database.
     """
     path = source_file(execution)
     execution.workspace.discard(_unverified_file(execution))
     streamed = _stream_survivor(step, execution, path) if step.endpoint else None
-    digest = streamed or copy_file(path)
+    origin = {} if streamed else read_files(path)
     examination = boltdb.examine(path, with_hash_kv=True, before_bump=bool(planned_bump(execution)), check_trailer=True)
     status = _require_intact(
         examination, subject=f"member {step.member}", context=DataFault.DAMAGED_MEMBERS.record([step.member])
@@ -324,9 +327,8 @@ def download_survivor(
     is_equal = _compare_with_live_hash(step, execution, path, status) if streamed else None
     _compare_with_snapshot(step, execution, path, status)
     check(status)
-    if not examination.trailer.present:
-        digest = _append_trailer(execution, path)
-    facts = _fetched_facts(execution, path, examination, status, digest=digest)
+    facts = _fetched_facts(execution, path, examination, status, digest=streamed or _append_trailer(execution, path))
+    facts |= origin
     return facts | {"member": step.member, "equals_live_hash": is_equal} | _patch_database(step, execution, path)
 
 
@@ -340,9 +342,10 @@ def database_for_checks(execution: RecoveryExecution) -> Path:
         return source_file(execution)
     path = _unverified_file(execution)
     if not (step.endpoint and _stream_survivor(step, execution, path)):
-        node = execution.node(step.node)
-        read = partial(node.read_database, deadline=execution.limits.copy_deadline(0))
-        download_from_node(execution, path, read, node=step.node, total_bytes=planned_source_bytes(execution))
+        if step.replay is not None:
+            _replay_survivor(step, execution, path)
+        else:
+            _copy_database(step, execution, path)
     return path
 
 
@@ -402,29 +405,44 @@ def _compare_with_snapshot(
         )
 
 
-def _read_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path) -> Digest:
-    """Copy the surviving member's database file from its node, and return the file's digest.
+def _read_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path) -> StepFacts:
+    """Build the database from the files on the surviving member's node.
 
     etcd is normally stopped first. If the database file is not visible on disk, etcd is left running, because the
     process may still have the deleted file open, and that file may be the last copy.
 
     If the recovery was resumed on another machine, an earlier step may already have moved the data directory aside. In
-    that case, the directory is moved back while the file is copied.
+    that case, the directory is moved back while the files are copied.
     """
     node = execution.node(step.node)
     limits = execution.limits
     data = node.inspect(deadline=limits.node_deadline).data
     was_set_aside = execution.facts_of(SetDataAside, node=step.node) is not None
-    is_on_disk = data is not None and data.database_bytes is not None and not data.is_lost_on_exit
+    is_on_disk = data is not None and not data.is_empty and not data.is_lost_on_exit
     if is_on_disk or was_set_aside:
         node.stop_etcd(recovery_id=execution.recovery_id, deadline=limits.node_deadline)
     if was_set_aside:
         node.revert_data(recovery_id=execution.recovery_id, deadline=limits.node_deadline)
-    read = partial(node.read_database, deadline=limits.copy_deadline(0))
-    digest, _ = download_from_node(execution, path, read, node=step.node, total_bytes=planned_source_bytes(execution))
+    facts = _replay_survivor(step, execution, path)
     if was_set_aside:
         node.set_data_aside(recovery_id=execution.recovery_id, deadline=limits.node_deadline)
-    return digest
+    return facts
+
+
+def _replay_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path) -> StepFacts:
+    open_files = partial(execution.node(step.node).member_files, deadline=WAL_TIMEOUT_SECONDS)
+    files = node_member_files(open_files, partial(_copy_database, step, execution), version=planned_version(execution))
+    return save_member_state(step, execution, files, path)
+
+
+def _copy_database(step: FetchSurvivor, execution: RecoveryExecution, path: Path) -> None:
+    read = partial(execution.node(step.node).read_database, deadline=execution.limits.copy_deadline(0))
+    download_from_node(execution, path, read, node=step.node, total_bytes=planned_source_bytes(execution))
+
+
+def planned_version(execution: RecoveryExecution) -> str | None:
+    source = execution.plan.source
+    return source.etcd_version if source is not None else None
 
 
 def planned_source_bytes(execution: RecoveryExecution) -> int | None:

@@ -1,0 +1,153 @@
+"""Finds out which data each stopped member's files yield, if a recovery may have to rely on them. Nothing is changed.
+
+1. Combine each member's database with its WAL in a scratch directory (`workflows/wal_replay`).
+2. Sample the results, to tell whether they share a history with each other and with the store.
+3. Compare the results record by record (`compare_members.py`).
+
+The copies are deleted afterward. The recovery reads the files of the chosen member again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Hashable, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Protocol
+
+from etcd_dr import boltdb
+from etcd_dr.domain.members.observation import ProbeResult
+from etcd_dr.domain.recovery.assessment import (
+    Assessment,
+    AssessmentInput,
+    DataComparison,
+    MemberAssessment,
+    NodeInspection,
+    QuorumStatus,
+)
+from etcd_dr.domain.recovery.inspection.assessor import assess
+from etcd_dr.domain.recovery.record_samples import RecordSample
+from etcd_dr.domain.wal_replay.result import WalReplay
+from etcd_dr.errors import Cancelled, EtcdDrError, Failure, NodeError
+from etcd_dr.ports.files import ScratchDirectories
+from etcd_dr.workflows.reconnect import repeat_if_dropped
+from etcd_dr.workflows.recovery.inspection.compare_members import MemberComparer
+from etcd_dr.workflows.recovery.inspection.member_data import read_samples
+from etcd_dr.workflows.wal_replay.member_state import (
+    MemberState,
+    OtherEvidence,
+    ReplayDependencies,
+    build_member_state,
+)
+from etcd_dr.workflows.wal_replay.node_files import WAL_TIMEOUT_SECONDS, node_member_files
+from etcd_dr.workflows.wal_replay.stored_bases import stored_bases
+
+
+class MemberReplayDependencies(ReplayDependencies, Protocol):
+    @property
+    def directories(self) -> ScratchDirectories: ...
+
+
+@dataclass(frozen=True, slots=True)
+class ReplayedMembers:
+    """The results by node name."""
+
+    replays: Mapping[str, ProbeResult[WalReplay]]
+    samples: Mapping[str, RecordSample]
+    comparison: DataComparison
+
+    def apply(self, inputs: AssessmentInput) -> AssessmentInput:
+        return replace(inputs, inspections=tuple(map(self._complete, inputs.inspections)), comparison=self.comparison)
+
+    def _complete(self, inspection: NodeInspection) -> NodeInspection:
+        if inspection.node in self.replays:
+            inspection = inspection.with_replay(self.replays[inspection.node])
+        return replace(inspection, records=self.samples.get(inspection.node, inspection.records))
+
+
+def describe_member_files(inputs: AssessmentInput, assessment: Assessment) -> Hashable:
+    """Return a value that changes if a new replay could have another result."""
+    members = ((m.node, m.is_live, m.revision, m.applied_index, m.wal) for m in assessment.members if m.has_data)
+    return len(inputs.snapshots), tuple(inputs.member_faults), *members
+
+
+@dataclass(frozen=True, slots=True)
+class MemberReplayer:
+    comparer: MemberComparer
+    dependencies: MemberReplayDependencies
+
+    def replay(self, inputs: AssessmentInput, assessment: Assessment) -> ReplayedMembers:
+        """Replay the members in `assessment.members_to_replay`. Raises only Cancelled."""
+        replays: dict[str, ProbeResult[WalReplay]] = {}
+        copies: dict[str, Path] = {}
+        with ExitStack() as stack:
+            for member in assessment.members_to_replay:
+                try:
+                    state = self._build_state(member, inputs, assessment, stack)
+                except Cancelled:
+                    raise
+                except EtcdDrError as error:
+                    replays[member.node] = ProbeResult.failed(Failure.of(error))
+                    continue
+                replays[member.node] = ProbeResult(state.replay)
+                if state.path is not None:
+                    copies[member.node] = state.path
+            result = ReplayedMembers(replays, {}, DataComparison())
+
+            assessment = assess(result.apply(inputs))
+            for member in _members_to_compare(assessment):
+                if member.node and member.node not in copies:
+                    with suppress(EtcdDrError):  # The comparison tries again, and reports the error.
+                        copies[member.node] = self.comparer.copy_database(member, inputs, stack)
+            readers = {node: partial(_read_records, path) for node, path in copies.items()}
+            result = replace(result, samples=read_samples(readers, result.apply(inputs), assessment))
+
+            inputs = result.apply(inputs)
+            if members := _members_to_compare(assess(inputs)):
+                result = replace(result, comparison=self.comparer.compare(inputs, members, copies=copies))
+            return result
+
+    def _build_state(
+        self, member: MemberAssessment, inputs: AssessmentInput, assessment: Assessment, stack: ExitStack
+    ) -> MemberState:
+        comparer = self.comparer
+        context = comparer.context
+        node = comparer.node_of(member)
+        size_bytes = member.database_bytes
+
+        def copy_database(path: Path) -> None:
+            phase = context.phase(f"copying the database of {member.name}", total_bytes=size_bytes)
+            with phase, path.open("wb") as file:
+                deadline = comparer.limits.stream_deadline(size_bytes or 0)
+                node.read_database(context.track_writes(file.write), deadline=deadline)
+
+        files = node_member_files(
+            partial(node.member_files, deadline=WAL_TIMEOUT_SECONDS),
+            None if size_bytes is None else lambda path: repeat_if_dropped(partial(copy_database, path)),
+            version=member.version,
+        )
+        archive = comparer.archive
+        evidence = OtherEvidence(
+            peers=assessment.peer_logs(member),
+            snapshots=stored_bases(inputs.snapshots, archive, decoder=comparer.decoder) if archive is not None else (),
+        )
+        expected_bytes = (size_bytes or 0) + comparer.reserve_bytes(inputs)
+        directory = stack.enter_context(self.dependencies.directories.open(expected_bytes=expected_bytes))
+        return build_member_state(files, evidence, directory=directory, dependencies=self.dependencies)
+
+
+def _members_to_compare(assessment: Assessment) -> Sequence[MemberAssessment]:
+    if assessment.quorum is not QuorumStatus.CANNOT_TELL or not assessment.members_to_replay:
+        return [assessment.member(name) for name in assessment.uncompared_members]
+    # The user may declare the other members lost, and the copies no longer exist by then.
+    sources = [member for member in assessment.members if member.can_be_source and member.revision is not None]
+    return sources if len(sources) > 1 else ()
+
+
+def _read_records(path: Path, revisions: Collection[int]) -> RecordSample:
+    try:
+        with boltdb.open_versions(path, in_place=False) as versions:
+            return versions.records_up_to(revisions)
+    except EtcdDrError as error:
+        raise NodeError(error.message) from error
