@@ -67,6 +67,7 @@ nav:
       - Recovery:
           - how-to/restore-a-cluster.md
           - how-to/recover-quorum.md
+          - how-to/recover-after-a-power-cut.md
           - how-to/replace-a-member.md
           - how-to/restore-to-a-point-in-time.md
           - how-to/restore-objects.md

@@ -65,7 +65,7 @@ def snapshot_file(dataset: Dataset, *, etcd: Path) -> Path:
     scratch = BENCH_DIRECTORY / f".staging-{target.name}"
     subprocess.run(["rm", "-rf", str(scratch)], check=True)
     scratch.mkdir()
-    with _running_etcd(etcd, scratch) as endpoint:
+    with running_etcd(etcd, scratch) as endpoint:
         with grpc.insecure_channel(endpoint, options=[("grpc.max_send_message_length", -1)]) as channel:
             fill(channel, dataset)
         partial = scratch / "snapshot"
@@ -149,7 +149,7 @@ def synthetic_database(dataset: Dataset, *, etcd: Path, scattered: bool) -> Path
 
 
 @contextlib.contextmanager
-def _running_etcd(etcd: Path, scratch: Path) -> Iterator[str]:
+def running_etcd(etcd: Path, scratch: Path) -> Iterator[str]:
     client, peer = free_ports(2)
     process = start_child(
         [

@@ -1,4 +1,4 @@
-"""Fault injection for control-plane nodes: lost disks, expired certificates and full disks."""
+"""Fault injection for control-plane nodes: lost disks, torn databases, expired certificates and full disks."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 
+from builders.torn_database import zero_newest_root_page
 from real.kubeadm.machines import Machine
 
 ALL_CERTIFICATES = ("etc/kubernetes/pki/**/*.crt", "etc/kubernetes/*.conf")
@@ -38,6 +39,13 @@ def lose_data(*machines: Machine) -> None:
     for machine in machines:
         assert not machine.is_on, f"{machine.name} is on"
         shutil.rmtree(machine.disk / "var/lib/etcd/member")
+
+
+def tear_last_transaction(*machines: Machine) -> None:
+    """Zero the root page of the last transaction on machines that are powered off, as if it had not been written."""
+    for machine in machines:
+        assert not machine.is_on, f"{machine.name} is on"
+        zero_newest_root_page(machine.disk / "var/lib/etcd/member/snap/db")
 
 
 def delete_data_of_running(machine: Machine) -> None:

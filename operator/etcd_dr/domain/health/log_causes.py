@@ -199,8 +199,8 @@ CAUSES: tuple[LogCause, ...] = (
         "critical",
         "etcd crashes with `panic: freepages`, `page already freed` or `invalid database`.",
         "The usual cause is a power loss or a faulty disk. If the cluster has quorum, replace the member. If quorum "
-        "is lost, the damaged database may still be the best source of data. To compare the sources, run `etcd-dr "
-        "restore`.",
+        "is lost, `etcd-dr restore` can usually recover the data without a backup. See `etcd-dr docs "
+        "recover-after-a-power-cut`.",
         pattern=r"freepages: |freelist: .*panic|invalid freelist|page \d+ already freed|invalid database"
         r"|unexpected page|assertion failed: page|file size too small|invalid page type"
         r"|open database.*(checksum error|version mismatch)"
@@ -239,12 +239,12 @@ CAUSES: tuple[LogCause, ...] = (
         "log.snapshot_missing",
         "critical",
         "etcd logs `failed to recover v3 backend from snapshot`.",
-        "The data directory is incomplete or was copied while etcd was running. If the cluster has quorum, replace "
-        "the member.",
+        "The database is missing or older than the WAL, after a power loss or an incomplete copy. If the cluster has "
+        "quorum, replace the member. Otherwise, see `etcd-dr docs recover-after-a-power-cut`.",
         pattern=r"failed to (find|recover).*(database|backend).*snapshot|recovering backend from snapshot error"
         r"|no available snapshot",
         summary="the database does not match the write-ahead log",
-        next_step=hint("Part of the data directory was deleted or copied from another location.", _PRESERVE_DATA_HINT),
+        next_step=hint("A power loss or an incomplete copy has left the database behind.", _PRESERVE_DATA_HINT),
         repeated_within=None,
         recovery_impact=RecoveryImpact(is_damage=True),
     ),
