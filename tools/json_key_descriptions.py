@@ -150,10 +150,18 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "removed": "the IDs of missing snapshots that are now recorded as deleted",
     },
     "snapshot import": {
+        "imported.member_data": "null unless the file is a member's data directory or its archive",
         "imported.is_new": "false if the store already contained the same database",
         "refused": "objects under `--object PREFIX/` that could not be imported, with `file`, `code` and `message`",
     },
+    "<member data>": {
+        "origin": "the source of the data, in words",
+        "added_revisions": "the number of revisions that were applied from the WAL",
+        "missing_writes": "an upper bound on the writes in the WAL that the result lacks, or null if it is unknown",
+    },
     "snapshot download": {
+        "snapshot": "null if the source is a data directory or a file",
+        "member_data": "null unless the source is a member's data directory or its archive",
         "file": "null without `--to`; the same applies to `size_bytes` and `digest`",
         "companions": "the files written by `--control-plane-files`",
         "restore_command": "the command that restores a single-member cluster, or null if no file was written",

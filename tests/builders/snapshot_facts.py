@@ -136,6 +136,9 @@ class SnapshotFactsBuilder:
             self.snapshots[-1], VerificationLevel.RESTORABLE, result, at=START_TIME - days_ago * DAY
         )
 
+    def label_snapshot(self, labels: dict[str, str]) -> None:
+        self._update_manifest(labels=labels)
+
     def pad_snapshot(self) -> None:
         """Turn the snapshot into an external backup with trailing padding."""
         location = ExternalBackupLocation(

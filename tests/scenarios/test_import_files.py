@@ -470,7 +470,7 @@ def test_rejects_a_path_that_is_not_a_regular_file(env: FakeEnvironment) -> None
     os.mkfifo(env.directory / "pipe")
 
     assert_import_fails(env, env.directory / "none.db", errors.FileUnreadable)
-    assert "member/snap/db" in assert_import_fails(env, env.directory, errors.FileUnreadable).next_step
+    assert "verify-external" in assert_import_fails(env, env.directory, errors.FileUnreadable).next_step
     assert "not a regular file" in assert_import_fails(env, env.directory / "pipe", errors.FileUnreadable).message
 
 

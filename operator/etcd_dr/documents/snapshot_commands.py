@@ -13,6 +13,7 @@ from etcd_dr.documents.records import VerificationDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.domain.database import DatabaseCopy
 from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.wal_replay.result import WalReplay
 
 
 class FailedAttemptDocument(JsonDocument):
@@ -74,8 +75,24 @@ class FetchedRestorePointDocument(JsonDocument):
     changes: int
 
 
+class MemberDataDocument(JsonDocument):
+    origin: str
+    revision: int
+    added_revisions: int
+    missing_writes: int | None
+
+    @classmethod
+    def of(cls, replay: WalReplay) -> Self:
+        return cls(
+            origin=replay.origin,
+            revision=replay.status.current_revision if replay.status is not None else 0,
+            added_revisions=replay.added_revisions,
+            missing_writes=None if replay.wal.problem else replay.remaining_writes,
+        )
+
+
 class SnapshotFetchDocument(JsonDocument):
-    snapshot: SnapshotDocument
+    snapshot: SnapshotDocument | None
     file: str | None
     size_bytes: int | None
     digest: Digest | None
@@ -84,6 +101,8 @@ class SnapshotFetchDocument(JsonDocument):
     member_commands: Mapping[str, str]
     restore_point: FetchedRestorePointDocument | None = Field(serialization_alias="moment")
     raised_by: int
+    member_data: MemberDataDocument | None = None
+    warnings: tuple[str, ...] = ()
 
 
 class ImportedFileDocument(JsonDocument):
@@ -91,6 +110,7 @@ class ImportedFileDocument(JsonDocument):
     snapshot: SnapshotDocument
     is_new: bool
     layers: tuple[str, ...]
+    member_data: MemberDataDocument | None
     warnings: tuple[str, ...]
 
 

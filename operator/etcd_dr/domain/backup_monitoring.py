@@ -13,6 +13,7 @@ from etcd_dr.domain.external_backups.evaluation import (
     describe_failure,
     evaluate_external_files,
     evaluate_padding,
+    evaluate_wal_writes,
     next_step_for,
 )
 from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger
@@ -61,6 +62,7 @@ class ExternalBackupEvaluation:
         findings = [*_evaluate_age(good, now=now, interval=interval, thresholds=thresholds)]
         findings += evaluate_external_files(ledger, last_good_at=good.taken_at, are_files_listed=True)
         findings += evaluate_padding(catalog)
+        findings += evaluate_wal_writes(catalog)
         findings += _explain_newer_files(good, catalog, now=now)
         if failed_drill is not None:
             summary = f"the drill failed to restore the newest good backup: {failed_drill.detail}"

@@ -1,6 +1,7 @@
 """The `etcd-dr snapshot download` command, which downloads a restore point as a plain database file.
 
-The command can also extract the control-plane files that are stored with a snapshot.
+The command can also extract the control-plane files that are stored with a snapshot, or convert a member's data
+directory into a snapshot file.
 
 With `--to -`, the database is written to standard output and all messages are written to standard error. Because a
 write to a pipe cannot be undone, the last bytes are written only after the digest of the data has been checked against
@@ -11,6 +12,8 @@ again from another store.
 
 from __future__ import annotations
 
+import os
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -22,7 +25,7 @@ from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
-from etcd_dr.cli.output import Cell, key_value_table, translate_write_errors
+from etcd_dr.cli.output import Cell, Page, hint_block, key_value_table, translate_write_errors
 from etcd_dr.cli.parameters import PATH, PATH_TEXT, collect_options, trust_unsigned_option
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.snapshots.parameters import (
@@ -30,9 +33,11 @@ from etcd_dr.cli.snapshots.parameters import (
     overwrite_option,
     reject_special_file,
     restore_point_options,
+    wal_directory,
 )
 from etcd_dr.cli.snapshots.selection import default_selector, parse_choice, read_trusted_catalog, resolve_restore_point
-from etcd_dr.documents.snapshot_commands import FetchedRestorePointDocument, SnapshotFetchDocument
+from etcd_dr.config.target import Target
+from etcd_dr.documents.snapshot_commands import FetchedRestorePointDocument, MemberDataDocument, SnapshotFetchDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.domain.changes.change_log import RestorePoint
 from etcd_dr.domain.cluster import outgrows_default_quota
@@ -44,7 +49,7 @@ from etcd_dr.ports.files import FileSink, check_new_directory
 from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder
 from etcd_dr.workflows.control_plane_files import extract_control_plane_files, read_control_plane_files
 from etcd_dr.workflows.snapshots.fetch import FetchedDatabase, fetch_database
-from etcd_dr.workflows.snapshots.restore_instructions import RestoreInstructions, restore_instructions
+from etcd_dr.workflows.snapshots.restore_instructions import RestoreInstructions, SourceCluster, restore_instructions
 
 _STANDARD_OUTPUT = ("-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
 _QUOTA_WARNING = (
@@ -52,6 +57,8 @@ _QUOTA_WARNING = (
     "writes. Start the restored member with a larger --quota-backend-bytes, or run `etcdctl defrag` before clients "
     "start writing."
 )
+_SNAPSHOT_NAME = re.compile(r"latest|latest-verified|[0-9a-f]+|[0-9][0-9a-ftz-]*", re.IGNORECASE)
+"""Matches the arguments that can select a stored snapshot: an alias, or the start of an ID or of its token."""
 
 _NO_FILE_HINT = "No file was written. Run the same command again."
 
@@ -98,6 +105,11 @@ def fetch(invocation: Invocation, options: SnapshotFetchOptions) -> None:
     to the second, with --at or any revision with --at-revision. The file is created only if its checksum matches the
     manifest.
 
+    Instead of a snapshot, you can specify the path of a stopped member's data directory, or of its tar or zip archive.
+    The file then contains the member's database and all recoverable writes from its write-ahead log (WAL), even if the
+    database is damaged. This requires etcd and etcdutl of the member's version, but no store or configuration. The
+    member's files are not modified.
+
     The output shows how to restore the file manually, with the options that the snapshot's etcd version supports. These
     options include --bump-revision, because Kubernetes watchers and caches miss changes without a revision bump.
 
@@ -118,8 +130,8 @@ def fetch(invocation: Invocation, options: SnapshotFetchOptions) -> None:
       # Build the database as it was 10 minutes ago
       etcd-dr snapshot download --at 10m --to snapshot.db
 
-      # Download only the control-plane files
-      etcd-dr snapshot download latest --control-plane-files ./files
+      # Turn a data directory into a snapshot file
+      etcd-dr snapshot download /var/lib/etcd --to snapshot.db
     """
     if options.to is None and (options.control_plane_files is None or options.raised):
         raise UsageError(
@@ -127,9 +139,6 @@ def fetch(invocation: Invocation, options: SnapshotFetchOptions) -> None:
             next_step="Specify --to FILE, --control-plane-files DIRECTORY, or both. See "
             "`etcd-dr snapshot download --help`.",
         )
-    selector = parse_choice(
-        options.selection, default=default_selector(options.trust_unsigned, fallback="latest-verified")
-    )
     files: FileSink = AtomicFileSink()
     is_piped = options.to in _STANDARD_OUTPUT
     if is_piped:
@@ -138,6 +147,12 @@ def fetch(invocation: Invocation, options: SnapshotFetchOptions) -> None:
         invocation = replace(invocation, process=replace(invocation.process, stdout=invocation.stderr))
     elif options.to is not None:
         reject_special_file(Path(options.to))
+    if (source := _local_source(options.selection.snapshot)) is not None:
+        _convert(invocation, source, options, files=files)
+        return
+    selector = parse_choice(
+        options.selection, default=default_selector(options.trust_unsigned, fallback="latest-verified")
+    )
     with (
         cancel_on_signals() as cancellation,
         open_cluster(invocation, invocation.context(cancellation), all_stores=True) as access,
@@ -163,13 +178,68 @@ def fetch(invocation: Invocation, options: SnapshotFetchOptions) -> None:
     restore = None
     if fetched is not None and not is_piped:
         now = access.context.clock.now()
-        restore = restore_instructions(fetched, snapshot, catalog, server=access.target.server, now=now)
+        restore = restore_instructions(
+            fetched, SourceCluster.of(snapshot), catalog.snapshots, server=access.target.server, now=now
+        )
     document = _fetch_document(snapshot, fetched, restore, extracted, is_piped=is_piped)
-    invocation.print_result(document, key_value_table(_fetch_rows(document, fetched, restore)))
+    invocation.print_result(document, key_value_table(_fetch_rows(document, snapshot, fetched, restore)))
+
+
+def _local_source(argument: str | None) -> Path | None:
+    """Return the argument as a path, unless it can select a stored snapshot."""
+    if not argument or _SNAPSHOT_NAME.fullmatch(argument):
+        return None
+    return Path(argument) if os.sep in argument or os.path.lexists(argument) else None
+
+
+def _convert(invocation: Invocation, source: Path, options: SnapshotFetchOptions, *, files: FileSink) -> None:
+    # Imported here, so that a regular download does not load the readers for archives and the WAL.
+    from etcd_dr.workflows.external_backups.convert import ConversionRequest, convert_backup
+    from etcd_dr.workflows.snapshots.commit import topology_of
+    from etcd_dr.workflows.wal_replay.newest_database import describe_replay
+
+    selection = options.selection
+    if selection.at or selection.revision is not None or options.control_plane_files or options.trust_unsigned:
+        raise UsageError(
+            "--at, --at-revision, --control-plane-files and --trust-unsigned apply only to stored snapshots",
+            subject=str(source),
+            next_step="Specify only --to FILE with a data directory or a file.",
+        )
+    destination = Path(options.to or "-").absolute()
+    request = ConversionRequest(source, destination, options.overwrite, options.raised, wal_directory(invocation))
+    with cancel_on_signals() as cancellation:
+        context = invocation.context(cancellation)
+        toolset = ConfiguredToolset(_local_settings(invocation), context, environ=invocation.environment)
+        converted = convert_backup(request, files=files, dependencies=toolset)
+    is_piped = isinstance(files, _StandardOutput)
+    restore = None
+    if not is_piped:
+        cluster = SourceCluster(converted.version, topology_of(converted.status.stored_members().corrected))
+        restore = restore_instructions(converted.file, cluster, (), server=None, now=context.clock.now())
+    document = _fetch_document(None, converted.file, restore, (), is_piped=is_piped)
+    if (replay := converted.replay) is not None:
+        warnings = tuple(describe_replay(replay))
+        document = document.model_copy(update={"member_data": MemberDataDocument.of(replay), "warnings": warnings})
+
+    def page() -> Page:
+        if not (is_piped and invocation.options.quiet):
+            yield key_value_table(_fetch_rows(document, None, converted.file, restore))
+        for warning in document.warnings:
+            yield hint_block(invocation.hints.complete(warning), label="warning: ")
+
+    invocation.print_result(document, page())
+
+
+def _local_settings(invocation: Invocation) -> Target:
+    """Return the settings for keys, tools and scratch space. They do not depend on the cluster."""
+    config = invocation.config()
+    if config is not None and config.clusters and invocation.options.cluster is None:
+        invocation = invocation.with_cluster(config.clusters[0].name)
+    return invocation.configured_target(queries_members=False)
 
 
 def _fetch_document(
-    snapshot: Snapshot,
+    snapshot: Snapshot | None,
     fetched: FetchedDatabase | None,
     restore: RestoreInstructions | None,
     extracted: Sequence[Path],
@@ -183,7 +253,7 @@ def _fetch_document(
         if (built := fetched.built) is not None:
             restore_point = FetchedRestorePointDocument(at=built.at, revision=built.revision, changes=built.changes)
     return SnapshotFetchDocument(
-        snapshot=SnapshotDocument.of(snapshot),
+        snapshot=SnapshotDocument.of(snapshot) if snapshot is not None else None,
         file=file,
         size_bytes=fetched.size_bytes if fetched is not None else None,
         digest=fetched.digest if fetched is not None else None,
@@ -196,28 +266,32 @@ def _fetch_document(
 
 
 def _fetch_rows(
-    result: SnapshotFetchDocument, fetched: FetchedDatabase | None, restore: RestoreInstructions | None
+    result: SnapshotFetchDocument,
+    snapshot: Snapshot | None,
+    fetched: FetchedDatabase | None,
+    restore: RestoreInstructions | None,
 ) -> Iterator[tuple[str, Cell]]:
-    snapshot = result.snapshot
-    if result.restore_point is not None:
+    if result.member_data is not None:
+        yield "data from", result.member_data.origin
+    if snapshot is not None and result.restore_point is not None:
         yield "point in time", f"{format_timestamp(result.restore_point.at)} (time of the last change)"
         yield "built from", f"{snapshot.id} and {format_count(result.restore_point.changes, 'later change')}"
-    else:
-        yield "snapshot", snapshot.id
-    revision = fetched.revision if fetched is not None else snapshot.revision
-    yield "revision", f"{revision}, bumped by {result.raised_by}" if result.raised_by else revision
+    elif snapshot is not None:
+        yield "snapshot", str(snapshot.id)
+    if fetched is not None:
+        yield "revision", f"{fetched.revision}, bumped by {result.raised_by}" if result.raised_by else fetched.revision
+    elif snapshot is not None:
+        yield "revision", snapshot.summary.revision
     if fetched is not None:
         yield "file", f"{'standard output' if result.file == '-' else result.file}, {format_size(fetched.size_bytes)}"
-        yield (
-            "checksum",
-            f"{fetched.digest}{'' if result.restore_point or result.raised_by else ' (matches the manifest)'}",
-        )
+        is_stored = snapshot is not None and not result.restore_point and not result.raised_by
+        yield "checksum", f"{fetched.digest}{' (matches the manifest)' if is_stored else ''}"
     if restore is not None:
         for name, command in (restore.member_commands or {"": restore.command}).items():
             yield f"restore {name}".rstrip(), (command, "whole")
         yield "", restore.note
     built = fetched.built if fetched is not None else None
-    if built is not None and outgrows_default_quota(built.size_bytes, snapshot_bytes=snapshot.database_bytes):
+    if built and snapshot and outgrows_default_quota(built.size_bytes, snapshot_bytes=snapshot.summary.database_bytes):
         yield "quota", _QUOTA_WARNING
     yield from (("control-plane file", path) for path in result.control_plane_files)
 

@@ -21,10 +21,15 @@ from etcd_dr.cli.snapshots.copying import (
     raise_if_copying_was_cancelled,
 )
 from etcd_dr.cli.snapshots.formatting import verification_cell
-from etcd_dr.cli.snapshots.parameters import label_option, no_copy_option
+from etcd_dr.cli.snapshots.parameters import label_option, no_copy_option, wal_directory
 from etcd_dr.cli.snapshots.save import parse_labels
 from etcd_dr.cli.stop_hints import PARTIAL_CHANGES_HINT
-from etcd_dr.documents.snapshot_commands import ImportedFileDocument, RejectedImportDocument, SnapshotImportDocument
+from etcd_dr.documents.snapshot_commands import (
+    ImportedFileDocument,
+    MemberDataDocument,
+    RejectedImportDocument,
+    SnapshotImportDocument,
+)
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.domain.snapshots.selection import parse_time_selector
 from etcd_dr.domain.text import format_count, format_size, format_timestamp
@@ -40,7 +45,7 @@ from etcd_dr.workflows.external_backups.import_file import (
 
 @click.command("snapshot import", cls=Command, when_stopped=PARTIAL_CHANGES_HINT)
 @click.argument(
-    "files", metavar="[FILE]...", nargs=-1, type=PATH, help="Snapshot files, optionally compressed or encrypted."
+    "files", metavar="[FILE]...", nargs=-1, type=PATH, help="Snapshot files, data directories or their archives."
 )
 @click.option(
     "--object",
@@ -72,6 +77,9 @@ def import_(
     etcd-backup-restore. Each file is verified first. Damaged files are rejected, and duplicates are skipped. If you use
     --object PREFIX/ to import multiple objects, the command reports any unusable objects and continues.
 
+    A stopped member's data directory, or its tar or zip archive, is imported with the writes in its write-ahead log
+    (WAL). If its database is destroyed, the WAL is applied to a stored snapshot that it continues.
+
     Examples:
       # Import a local file
       etcd-dr snapshot import backup.db
@@ -93,7 +101,9 @@ def import_(
         open_cluster(invocation, invocation.context(cancellation, fail_fast=False), all_stores=True) as access,
     ):
         labels = {**access.target.labels, **labels}
-        request = ImportRequest(whoami(), taken_at=taken_at, platform=platform, labels=labels)
+        request = ImportRequest(
+            whoami(), taken_at=taken_at, platform=platform, labels=labels, wal_dir=wal_directory(invocation)
+        )
         main = replace(access, archive=access.archive.without_copies)
         with suggest_copies(access.target):
             toolset = main.toolset.with_identities()
@@ -126,6 +136,7 @@ def _imported_file_document(name: str, outcome: ImportOutcome) -> ImportedFileDo
         snapshot=SnapshotDocument.of(outcome.snapshot),
         is_new=outcome.is_new,
         layers=outcome.layers,
+        member_data=MemberDataDocument.of(outcome.replay) if outcome.replay is not None else None,
         warnings=outcome.warnings,
     )
 
@@ -148,6 +159,8 @@ def _import_rows(name: str, outcome: ImportOutcome) -> Iterator[tuple[str, Cell]
     manifest = outcome.snapshot.manifest
     database = outcome.snapshot.manifest.database
     yield "file", f"{name}, {' in '.join(reversed(outcome.layers))}" if outcome.layers else name
+    if outcome.replay is not None:
+        yield "data from", outcome.replay.origin
     yield "snapshot", manifest.id if outcome.is_new else f"{manifest.id} (already in the store)"
     yield "taken", format_timestamp(manifest.taken_at)
     yield (

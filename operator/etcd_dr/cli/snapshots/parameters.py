@@ -9,6 +9,7 @@ from pathlib import Path
 
 import click
 
+from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.parameters import NON_NEGATIVE, collect_options, read_at_option, revision_option
 from etcd_dr.errors import UsageError
 
@@ -53,6 +54,12 @@ stored_snapshot_options = collect_options(
         "--revision", type=NON_NEGATIVE, metavar="N", help="Select the latest snapshot at or before this etcd revision."
     ),
 )
+
+
+def wal_directory(invocation: Invocation) -> Path | None:
+    """Return the separate WAL directory that etcd's own environment variable specifies, if any."""
+    directory = invocation.environment.get("ETCD_WAL_DIR")
+    return Path(directory) if directory else None
 
 
 def reject_special_file(to: Path) -> None:

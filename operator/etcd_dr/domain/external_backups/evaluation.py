@@ -19,6 +19,9 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import escape_unprintable, format_count, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
+WAL_WRITES_LABEL = "import.wal_writes"
+"""The label of a copied data directory whose WAL has writes that its database lacks: a count, or `unknown`."""
+
 _FAULT_DESCRIPTIONS = {
     "EMPTY": ("is empty", "empty files"),
     "DAMAGED": ("is damaged or truncated", "damaged or truncated files"),
@@ -124,6 +127,24 @@ def evaluate_padding(catalog: Catalog) -> Iterator[Finding]:
         summary,
         warning.next_step,
         evidence={"files": len(padded), "newest": backup_file_name(snapshot)},
+    )
+
+
+def evaluate_wal_writes(catalog: Catalog) -> Iterator[Finding]:
+    snapshot = catalog.newest_verified
+    if snapshot is None or (count := snapshot.summary.labels.get(WAL_WRITES_LABEL)) is None:
+        return
+    writes = f"up to {format_count(int(count), 'write')}" if count.isdecimal() else "an unknown number of writes"
+    yield Finding(
+        "watch.wal_writes",
+        Severity.INFO,
+        f"the WAL of {backup_file_name(snapshot)} has {writes} that its database lacks. A restore of this backup "
+        "uses only the database",
+        hint(
+            "To recover these writes, import the archive or the data directory before you restore:",
+            ShellCommand("etcd-dr snapshot import FILE"),
+        ),
+        evidence={"newest": backup_file_name(snapshot), "writes": count},
     )
 
 

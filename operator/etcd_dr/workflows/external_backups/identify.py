@@ -16,6 +16,7 @@ from itertools import chain
 from pathlib import Path
 from typing import IO
 
+from etcd_dr.domain.database import MEMBER_DATABASE_PATH
 from etcd_dr.domain.external_backups.classification import NameMatch, match_name
 from etcd_dr.domain.external_backups.file_kind import HEAD_BYTES, BackupContent, FileFormat, FileKind, detect_file_kind
 from etcd_dr.domain.snapshots.manifest import StageFacts
@@ -112,7 +113,8 @@ def _identify_archive(members: Iterator[tuple[str, BackupContent]]) -> BackupCon
     content: BackupContent | None = None
     try:
         for name, member_content in members:
-            if member_content is BackupContent.DATABASE:
+            # A member's database is recognized by its path even if it is destroyed.
+            if member_content is BackupContent.DATABASE or f"/{name}".endswith(f"/{MEMBER_DATABASE_PATH}"):
                 return BackupContent.DATABASE
             if match_name(name) is NameMatch.DATABASE_NAME and member_content not in (
                 BackupContent.ARCHIVE,

@@ -12,7 +12,7 @@ from etcd_dr.domain.external_backups.scan_plan import ListedBackupFile, with_utc
 from etcd_dr.errors import EtcdDrError, FileUnreadable
 from etcd_dr.workflows.external_backups.import_file import (
     NOT_A_SNAPSHOT,
-    ImportDependencies,
+    BackupImportDependencies,
     ImportOutcome,
     ImportRequest,
     foreign_objects,
@@ -32,7 +32,7 @@ class ImportBatchOutcome:
 
 
 def import_batch(
-    paths: Sequence[Path], keys: Iterable[str], request: ImportRequest, *, dependencies: ImportDependencies
+    paths: Sequence[Path], keys: Iterable[str], request: ImportRequest, *, dependencies: BackupImportDependencies
 ) -> ImportBatchOutcome:
     """Import local files and store objects. A key that ends with a slash is a prefix.
 

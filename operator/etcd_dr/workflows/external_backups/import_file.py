@@ -2,6 +2,7 @@
 
 - The database is hashed and verified first, and the uploaded bytes must match that hash. This prevents importing
   unverified data if a running member is still writing to the file.
+- A member's data directory or its archive is imported with the writes in its WAL.
 - If the file has no trailing checksum, one is appended so that `etcdutl snapshot restore` works without
   --skip-hash-check.
 - The caller specifies the target cluster, because a database does not contain its cluster ID. The store's
@@ -17,9 +18,10 @@ import hashlib
 import re
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
-from dataclasses import dataclass, field
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Protocol
@@ -47,17 +49,19 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.stream import TRAILER_BYTES
 from etcd_dr.domain.snapshots.verification import Verification, VerificationOrigin, VerificationResult
 from etcd_dr.domain.text import format_timestamp
+from etcd_dr.domain.wal_replay.result import WalReplay
 from etcd_dr.errors import DecryptionFailed, SnapshotDamaged, TimeUnknown, UnsupportedFormat
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Encoder
+from etcd_dr.ports.files import FileSink
 from etcd_dr.ports.object_store import ObjectStore, StoreEntry
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.external_backups.data_directory import BackupDependencies, OpenBackup, open_backup
 from etcd_dr.workflows.external_backups.unwrap import (
     MAX_PLAIN_BYTES,
     UnwrapDependencies,
     UnwrappedFile,
     read_chunks,
-    unwrap_file,
 )
 from etcd_dr.workflows.snapshots.commit import (
     commit_snapshot,
@@ -68,13 +72,16 @@ from etcd_dr.workflows.snapshots.commit import (
 )
 from etcd_dr.workflows.snapshots.database import PlainFile, verify_intact
 from etcd_dr.workflows.snapshots.expectations import find_expectations
-from etcd_dr.workflows.transfer import SnapshotUploader, StoredCopy
+from etcd_dr.workflows.transfer import SnapshotUploader, StoredCopy, fetch_snapshot
+from etcd_dr.workflows.wal_replay.member_state import StoredBase
+from etcd_dr.workflows.wal_replay.newest_database import describe_replay
 
 NOT_A_SNAPSHOT = (SnapshotDamaged, UnsupportedFormat, DecryptionFailed, TimeUnknown)
 """Errors that affect only one file, so an import of several files can continue."""
 
 BOOTSTRAP_LABEL = "k3s.bootstrap"
 """The label that identifies the server token required to restore a k3s or RKE2 snapshot."""
+_REBUILT_LABEL = "import.rebuilt"
 _BOOTSTRAP = b"/bootstrap/"
 _MAX_TOKENS = 5
 
@@ -105,6 +112,11 @@ class ImportDependencies(UnwrapDependencies, Protocol):
     def limits(self) -> SnapshotLimits: ...
 
 
+class BackupImportDependencies(ImportDependencies, BackupDependencies, Protocol):
+    @property
+    def files(self) -> FileSink: ...
+
+
 @dataclass(frozen=True, slots=True)
 class ImportRequest:
     """Parameters for importing a backup file.
@@ -122,47 +134,110 @@ class ImportRequest:
     """The origin of the file, if etcd-dr has just copied it from a node."""
     utc_offset: timedelta = timedelta()
     """The UTC offset to assume if the time in the file name has no time zone."""
+    wal_dir: Path | None = None
+    """etcd's --wal-dir, for a data directory that does not contain its WAL."""
+    is_rebuilt: bool = False
+    """Whether the file was built from a member's database and WAL. Its bytes then differ each time."""
 
 
 @dataclass(frozen=True, slots=True)
 class ImportOutcome:
-    """The result of an import. `is_new` is False if the store already contained the same database."""
+    """The result of an import. `is_new` is False if the store already contained the same database.
+
+    `replay` is set if the source was a member's data.
+    """
 
     snapshot: Snapshot
     is_new: bool
     layers: tuple[str, ...]
     warnings: tuple[str, ...]
+    replay: WalReplay | None = None
 
 
 def import_file(
-    path: Path, request: ImportRequest, catalog: Catalog, *, dependencies: ImportDependencies
+    path: Path, request: ImportRequest, catalog: Catalog, *, dependencies: BackupImportDependencies
 ) -> ImportOutcome:
-    """Import a local file. If this fails, no snapshot is added.
+    """Import a local file or data directory. If this fails, no snapshot is added.
 
     Raises TimeUnknown if the backup time is unknown, and SnapshotDamaged if the file is damaged or changes during
     import.
     """
     check_taken_at(request.taken_at, now=dependencies.context.clock.now())
-    with unwrap_file(path, name=str(path), dependencies=dependencies, limit_bytes=request.limit_bytes) as plain:
-        return FileImport(
-            path.name, shlex.quote(str(path)), plain.changed_at, plain, request, catalog, dependencies
-        ).run()
+    with _open(path, str(path), request, catalog, dependencies) as backup:
+        name = path.name or path.resolve().name
+        return _import(
+            backup,
+            request,
+            catalog,
+            name=name,
+            arguments=shlex.quote(str(path)),
+            changed_at=backup.plain.changed_at,
+            dependencies=dependencies,
+        )
 
 
 def import_object(
-    key: str, request: ImportRequest, catalog: Catalog, *, dependencies: ImportDependencies
+    key: str, request: ImportRequest, catalog: Catalog, *, dependencies: BackupImportDependencies
 ) -> ImportOutcome:
     check_taken_at(request.taken_at, now=dependencies.context.clock.now())
     stored = dependencies.archive.store.head(key)
     with (
         _download(stored, dependencies) as path,
-        unwrap_file(
-            path, name=dependencies.archive.store.url(key), dependencies=dependencies, limit_bytes=request.limit_bytes
-        ) as plain,
+        _open(path, dependencies.archive.store.url(key), request, catalog, dependencies) as backup,
     ):
         name = key.rsplit("/", 1)[-1]
         arguments = f"--object {shlex.quote(key)}"
-        return FileImport(name, arguments, stored.modified_at, plain, request, catalog, dependencies).run()
+        return _import(
+            backup,
+            request,
+            catalog,
+            name=name,
+            arguments=arguments,
+            changed_at=stored.modified_at,
+            dependencies=dependencies,
+        )
+
+
+def _open(
+    path: Path, name: str, request: ImportRequest, catalog: Catalog, dependencies: BackupImportDependencies
+) -> AbstractContextManager[OpenBackup]:
+    def download(snapshot: Snapshot, destination: Path) -> None:
+        fetch_snapshot(
+            dependencies.archive, snapshot.manifest, destination, decoder=dependencies.decoder, files=dependencies.files
+        )
+
+    # An earlier import of the same files comes last, because the WAL has nothing to add to it.
+    oldest_first = sorted(catalog.trusted, key=lambda snapshot: _REBUILT_LABEL not in snapshot.summary.labels)
+    bases = [
+        StoredBase(str(snapshot.id), snapshot.summary.consistent_index, partial(download, snapshot))
+        for snapshot in reversed(oldest_first)
+        if snapshot.summary.consistent_index and not snapshot.is_damaged
+    ]
+    return open_backup(
+        path,
+        name=name,
+        bases=bases,
+        wal_dir=request.wal_dir,
+        limit_bytes=request.limit_bytes,
+        dependencies=dependencies,
+    )
+
+
+def _import(
+    backup: OpenBackup,
+    request: ImportRequest,
+    catalog: Catalog,
+    *,
+    name: str,
+    arguments: str,
+    changed_at: datetime,
+    dependencies: ImportDependencies,
+) -> ImportOutcome:
+    request = replace(request, is_rebuilt=request.is_rebuilt or backup.is_rebuilt)
+    outcome = FileImport(name, arguments, changed_at, backup.plain, request, catalog, dependencies).run()
+    if backup.replay is None:
+        return outcome
+    return replace(outcome, replay=backup.replay, warnings=(*describe_replay(backup.replay), *outcome.warnings))
 
 
 def foreign_objects(store: ObjectStore, prefix: str, *, layout: ClusterLayout) -> Iterator[StoreEntry]:
@@ -224,9 +299,10 @@ class FileImport:
             self.warnings.append(self.plain.name.warning)
         self.digests = self._hash()
         if (duplicate := self.find_duplicate()) is not None:
-            self.warnings += self._time_warnings(duplicate)
-            return self._outcome(duplicate, event="snapshot.import_known")
+            return self._known_outcome(duplicate)
         intact, status = self._examine()
+        if self.request.is_rebuilt and (duplicate := self._find_same_state(status)) is not None:
+            return self._known_outcome(duplicate)
         time = self._time(status)
         self.warnings += [*time.warnings, *self._content_warnings(status)]
         snapshot_id = SnapshotId.create(time.taken_at, self.make_token())
@@ -246,6 +322,21 @@ class FileImport:
             if snapshot.manifest.plain_digest == self.digests.file
         )
         return next((snapshot for snapshot in matches if not snapshot.is_damaged), None)
+
+    def _find_same_state(self, status: DatabaseStatus) -> Snapshot | None:
+        """Return a snapshot that has applied the same Raft entries and has the same keys."""
+        facts = database_facts(
+            status, size_bytes=self.plain.size_bytes, misrecorded=status.stored_members().misrecorded()
+        )
+        for snapshot in reversed(self.catalog.snapshots):
+            is_candidate = snapshot.summary.consistent_index == facts.consistent_index and not snapshot.is_damaged
+            if is_candidate and facts.hash_kv is not None and snapshot.manifest.database.hash_kv == facts.hash_kv:
+                return snapshot
+        return None
+
+    def _known_outcome(self, duplicate: Snapshot) -> ImportOutcome:
+        self.warnings += self._time_warnings(duplicate)
+        return self._outcome(duplicate, event="snapshot.import_known")
 
     def make_token(self) -> str:
         return self.dependencies.context.tokens.token()
@@ -435,6 +526,7 @@ class FileImport:
                 "import.layers": ",".join(self.plain.layers),
                 TIME_LABEL: time.origin,
                 "import.trailer": "appended" if digests.appended else "original",
+                **({_REBUILT_LABEL: "true"} if request.is_rebuilt else {}),
                 **self._server_token_labels(),
             },
             usage=stored_usage(status, stages=self.stages, names_in_clear=dependencies.limits.names_in_clear),

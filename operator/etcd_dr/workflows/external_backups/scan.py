@@ -24,6 +24,7 @@ from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.external_backups.classification import BackupClassifier, NameMatch, match_name
+from etcd_dr.domain.external_backups.evaluation import WAL_WRITES_LABEL
 from etcd_dr.domain.external_backups.file_kind import BackupContent
 from etcd_dr.domain.external_backups.imported_time import ImportedTime, ImportTimeEvidence, determine_imported_time
 from etcd_dr.domain.external_backups.ledger import (
@@ -49,6 +50,7 @@ from etcd_dr.errors import (
     Cancelled,
     DecryptionFailed,
     EtcdDrError,
+    FileUnreadable,
     IdentityMissing,
     ObjectExists,
     ObjectMissing,
@@ -77,6 +79,7 @@ from etcd_dr.workflows.snapshots.commit import stored_usage
 from etcd_dr.workflows.snapshots.database import PlainFile, request_hash, verify_consistent
 from etcd_dr.workflows.snapshots.removal import build_removal_record, delete_objects, list_removal_records
 from etcd_dr.workflows.transfer import ReadBackResult, StoredCopy
+from etcd_dr.workflows.wal_replay.member_log import MAX_WAL_FILE_BYTES, MemberLog, find_member_entries
 
 _LARGE_FILE_BYTES = 16 << 20
 """The size from which a file counts toward a scan's batch size even if the file is not a backup.
@@ -84,6 +87,7 @@ _LARGE_FILE_BYTES = 16 << 20
 This limits how many large, unrelated archives one scan downloads.
 """
 _NO_RECORD = "files with missing, unsigned or unreadable etcd-dr metadata"
+_WAL_MAY_HELP = "`etcd-dr snapshot import` may recover the data from the WAL"
 _OMITTED = "hidden files and symbolic links"
 
 
@@ -477,8 +481,15 @@ def _record_file(
 ) -> None:
     name = backup.file.name
     with unwrap_file(
-        path, name=backup.files.url_of(backup.file), dependencies=dependencies, limit_bytes=request.limit_bytes
+        path,
+        name=backup.files.url_of(backup.file),
+        dependencies=dependencies,
+        limit_bytes=request.limit_bytes,
+        with_member=True,
     ) as plain:
+        log = plain.member.log if plain.member is not None else _find_listed_log(backup)
+        if not plain.kind.is_database:
+            raise UnsupportedFormat(f"the member's database is missing or destroyed. {_WAL_MAY_HELP}", subject=name)
         if not plain.is_streamable:
             raise UnsupportedFormat(
                 "a recovery cannot use this backup directly, because its archive format does not support streaming",
@@ -489,16 +500,49 @@ def _record_file(
             )
         changed_at = min(backup.file.modified_at, plain.changed_at)
         backup_import = _ExternalBackupImport(
-            name, name, changed_at, plain, request, catalog, dependencies, "watch.proven", backup=backup
+            name, name, changed_at, plain, request, catalog, dependencies, "watch.proven", backup=backup, log=log
         )
-        backup_import.run()
+        try:
+            backup_import.run()
+        except SnapshotDamaged as error:
+            if log is not None:
+                error.message = f"{error.message}. {_WAL_MAY_HELP}"
+            raise
+
+
+def _find_listed_log(backup: _DownloadedBackup) -> MemberLog | None:
+    """Return the WAL next to a database, if the backup is an unpacked copy of a data directory."""
+    if not f"/{backup.file.name}".endswith("/snap/db"):
+        return None
+    wal_dir = backup.file.name.removesuffix("snap/db") + "wal/"
+    files = {file.name: file for file in backup.files.listed if file.name.startswith(wal_dir)}
+    if (member := find_member_entries(files)) is None:
+        return None
+
+    def read_wal(name: str) -> bytes:
+        file = files[member.log[name]]
+        if file.size_bytes > MAX_WAL_FILE_BYTES:
+            raise FileUnreadable("the file is too large", subject=file.name)
+        try:
+            with backup.files.read(file) as chunks:
+                return b"".join(chunks)
+        except StoreUnreachable:
+            raise
+        except StoreError as error:
+            raise FileUnreadable(error.message, subject=file.name) from error
+
+    return MemberLog(list(member.log), read_wal)
 
 
 @dataclass(slots=True, kw_only=True)
 class _ExternalBackupImport(FileImport):
-    """A metadata-only import. The backup timestamp falls back to the file's modification time."""
+    """A metadata-only import. The backup timestamp falls back to the file's modification time.
+
+    A recovery reads the database in place, so the WAL is not applied. Its later writes are only counted.
+    """
 
     backup: _DownloadedBackup
+    log: MemberLog | None
 
     def find_duplicate(self) -> Snapshot | None:
         """Return None, because files with identical content still count as separate backups."""
@@ -543,7 +587,16 @@ class _ExternalBackupImport(FileImport):
     ) -> Manifest:
         manifest = FileImport.build_manifest(self, snapshot_id, time, status, copy, seconds=seconds)
         usage = stored_usage(status, stages=None, names_in_clear=self.dependencies.limits.names_in_clear)
-        return manifest.replace(watched=self.backup.file.to_record(self.backup.files.url), usage=usage)
+        labels = {**manifest.labels, **self._wal_labels(status)}
+        return manifest.replace(watched=self.backup.file.to_record(self.backup.files.url), usage=usage, labels=labels)
+
+    def _wal_labels(self, status: DatabaseStatus) -> dict[str, str]:
+        if self.log is None:
+            return {}
+        wal = self.log.position(applied_index=status.consistent_index or 0)
+        if wal.problem:
+            return {WAL_WRITES_LABEL: "unknown"}
+        return {WAL_WRITES_LABEL: str(wal.pending_writes)} if wal.pending_writes else {}
 
 
 def _good_names(catalog: Catalog) -> Iterator[str]:

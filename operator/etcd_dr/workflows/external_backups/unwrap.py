@@ -3,7 +3,8 @@
 - Each compression, encryption or archive layer is identified by its content and decoded to a temporary file (mode
   0600). A size limit protects against decompression bombs.
 - An archive must contain either a single file, as k3s and RKE2 backups do, or several files of which exactly one is a
-  database.
+  database. On request, the archive of a member's data directory also provides the WAL. An entry's name is never used
+  as a path on this machine.
 - The modification time in an archive or gzip header is also read, because it is more reliable than the date of a file
   that may have been copied.
 """
@@ -11,6 +12,7 @@
 from __future__ import annotations
 
 import os
+import posixpath
 import shlex
 import stat
 import tarfile
@@ -21,8 +23,9 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
+from io import BytesIO
 from pathlib import Path
-from typing import IO, Protocol
+from typing import IO, TYPE_CHECKING, Protocol
 
 from etcd_dr import boltdb
 from etcd_dr.domain.backup_names import FIRST_ETCD_RELEASE, ParsedBackupName, parse_backup_name
@@ -38,12 +41,15 @@ from etcd_dr.domain.external_backups.file_kind import (
 )
 from etcd_dr.domain.external_backups.padding import check_padding
 from etcd_dr.domain.snapshots.manifest import NO_TRAILER, StageFacts
-from etcd_dr.domain.text import format_count
+from etcd_dr.domain.text import escape_unprintable, format_count
 from etcd_dr.errors import FileUnreadable, SnapshotDamaged, UnsupportedFormat
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import ScratchFile, ScratchSpace
+
+if TYPE_CHECKING:
+    from etcd_dr.workflows.wal_replay.member_log import MemberLog
 
 MAX_LAYERS = 4
 _MAX_ARCHIVE_FILES = 1000
@@ -51,6 +57,8 @@ MAX_PLAIN_BYTES = 64 << 30
 """The size limit for decoded data. It is far above 8 GiB, the largest quota that etcd recommends."""
 
 _CHUNK_BYTES = 1 << 20
+_MAX_LISTED_ENTRIES = 5
+_ARCHIVE_ERRORS = (zipfile.BadZipFile, tarfile.TarError, zlib.error, EOFError, NotImplementedError)
 
 
 class UnwrapDependencies(Protocol):
@@ -65,6 +73,15 @@ class UnwrapDependencies(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
+class UnwrappedMember:
+    """The other files of a member's data directory. `changed_at` is the modification time of its newest file."""
+
+    log: MemberLog
+    has_database: bool
+    changed_at: datetime
+
+
+@dataclass(frozen=True, slots=True)
 class UnwrappedFile:
     """The database extracted from a backup file.
 
@@ -74,6 +91,7 @@ class UnwrappedFile:
         layers: The formats that wrap the database, outermost first.
         stages: The layers in manifest format.
         is_streamable: Whether all layers can be decoded in one pass.
+        member: Set if the database belongs to a data directory. `path` may then have any content.
     """
 
     path: Path
@@ -84,25 +102,35 @@ class UnwrappedFile:
     name: ParsedBackupName
     stages: tuple[StageFacts, ...] = ()
     is_streamable: bool = True
+    member: UnwrappedMember | None = None
 
 
 @contextmanager
 def unwrap_file(
-    path: Path, *, name: str, dependencies: UnwrapDependencies, limit_bytes: int = MAX_PLAIN_BYTES
+    path: Path,
+    *,
+    name: str,
+    dependencies: UnwrapDependencies,
+    limit_bytes: int = MAX_PLAIN_BYTES,
+    with_member: bool = False,
 ) -> Iterator[UnwrappedFile]:
     """Extract the etcd database from a backup file and yield it. `name` is the original file name or URL.
+
+    If `with_member` is set and the file is the archive of a data directory with a WAL, the result provides that WAL, and
+    the database may be damaged or missing.
 
     Raises UnsupportedFormat if the file does not contain a database. Raises SnapshotDamaged if a compression,
     encryption or archive layer is corrupt, or if the decoded data exceeds `limit_bytes`.
     """
     facts = parse_backup_name(name if "://" in name else os.path.abspath(name))  # noqa: PTH100 - a name, not a path
-    unwrapper = _Unwrapper(name, dependencies, limit_bytes)
+    unwrapper = _Unwrapper(name, dependencies, limit_bytes, with_member)
+    member = None
     layers = list[str]()
     stages: list[StageFacts] = []
     is_streamable = True
     with ExitStack() as stack:
         kind, size_bytes, changed_at = unwrapper.identify(path)
-        while kind.is_layer:
+        while kind.is_layer and member is None:
             if len(layers) == MAX_LAYERS:
                 raise UnsupportedFormat(
                     f"the file has more than {MAX_LAYERS} layers of compression, encryption or archiving: "
@@ -111,28 +139,31 @@ def unwrap_file(
                     next_step="Extract the outer layers manually, and specify the resulting file.",
                 )
             layers.append(kind.format.value)
-            with stack.pop_all():  # removes the previous layer's file after this layer is decoded
+            with stack.pop_all() as previous:  # removes the previous layer's file after this layer is decoded
                 scratch = stack.enter_context(dependencies.scratch.create(expected_bytes=size_bytes))
                 packed = unwrapper.decode_layer(path, kind, scratch)
+                if (member := packed.member) is not None:
+                    stack.push(previous.pop_all())  # The WAL is read from the archive.
+                    member = replace(member, changed_at=min(changed_at, member.changed_at))
             if (
                 packed.changed_at is not None and packed.changed_at >= FIRST_ETCD_RELEASE
             ):  # 1970 and 1980 mean "no date"
                 changed_at = min(changed_at, packed.changed_at)
             stages.append(packed.stage or StageFacts(name=kind.format.value))
             is_streamable = is_streamable and packed.stage is not None
-            facts = _choose_name_facts(facts, parse_backup_name(packed.name))
+            facts = choose_name_facts(facts, parse_backup_name(packed.name))
             path = scratch.path
             kind, size_bytes, _ = unwrapper.identify(path)
-        if not kind.is_database:
+        if not kind.is_database and member is None:
             raise unwrapper.not_a_database(facts, kind, layers)
         if kind.format is FileFormat.DATABASE:
             stages.append(StageFacts(name=NO_TRAILER))
         yield UnwrappedFile(
-            path, changed_at, size_bytes, kind, tuple(layers), facts, tuple(reversed(stages)), is_streamable
+            path, changed_at, size_bytes, kind, tuple(layers), facts, tuple(reversed(stages)), is_streamable, member
         )
 
 
-def _choose_name_facts(outside: ParsedBackupName, inside: ParsedBackupName) -> ParsedBackupName:
+def choose_name_facts(outside: ParsedBackupName, inside: ParsedBackupName) -> ParsedBackupName:
     """Choose whether to use metadata from the archive's name or the inner file's name.
 
     The earlier timestamp wins, because a snapshot is taken before it is archived.
@@ -168,6 +199,7 @@ class _PackedFile:
     """Opens the archive entry, or returns None if it is encrypted or uses an unsupported compression method."""
     stage: StageFacts | None = None
     is_encrypted: bool = False
+    member: UnwrappedMember | None = None
 
 
 def _byte_range_stage(layer: str, start: int, size_bytes: int, **parameters: str) -> StageFacts:
@@ -226,6 +258,32 @@ def _tar_entries(archive: tarfile.TarFile) -> list[_PackedFile]:
     ]
 
 
+@contextmanager
+def _open_archive(path: Path, layer: FileFormat) -> Iterator[list[_PackedFile]]:
+    if layer is FileFormat.ZIP:
+        with zipfile.ZipFile(path) as zip_archive:
+            yield _zip_entries(zip_archive, path)
+    else:
+        with tarfile.open(path, "r:") as tar_archive:
+            yield _tar_entries(tar_archive)
+
+
+def _read_entry(path: Path, layer: FileFormat, name: str, *, limit_bytes: int) -> bytes:
+    try:
+        with _open_archive(path, layer) as files:
+            packed = {entry.name: entry for entry in files}[name]
+            if packed.size_bytes > limit_bytes:
+                problem = f"it is larger than {limit_bytes} bytes"
+            elif (file := packed.open()) is None:
+                problem = "it is encrypted or uses an unsupported compression method"
+            else:
+                with file:
+                    return file.read(packed.size_bytes + 1)
+    except (*_ARCHIVE_ERRORS, OSError) as error:
+        problem = str(error)
+    raise FileUnreadable(f"cannot read the archive entry: {problem}", subject=name)
+
+
 def _to_datetime(seconds: float) -> datetime | None:
     try:
         return datetime.fromtimestamp(seconds, UTC)
@@ -268,6 +326,7 @@ class _Unwrapper:
     name: str
     dependencies: UnwrapDependencies
     limit_bytes: int
+    with_member: bool
 
     def identify(self, path: Path) -> tuple[FileKind, int, datetime]:
         with _translate_read_errors(self.name, path):
@@ -318,12 +377,9 @@ class _Unwrapper:
     def _unpack(self, path: Path, layer: FileFormat, scratch: ScratchFile) -> _PackedFile:
         kind = f"{layer.value} archive"
         try:
-            with _translate_read_errors(self.name, path), ExitStack() as stack:
-                if layer is FileFormat.ZIP:
-                    files = _zip_entries(stack.enter_context(zipfile.ZipFile(path)), path)
-                else:
-                    files = _tar_entries(stack.enter_context(tarfile.open(path, "r:")))
-                packed = self._choose_entry(files, layer)
+            with _translate_read_errors(self.name, path), _open_archive(path, layer) as files:
+                member = self._choose_member(files, path, layer) if self.with_member else None
+                packed = member or self._choose_entry(files, layer)
                 if (file := packed.open()) is None:
                     raise UnsupportedFormat(
                         f"the {kind} "
@@ -339,7 +395,7 @@ class _Unwrapper:
                     # The reader stops at the declared size, and checks the CRC-32 of a zip entry.
                     for chunk in self.dependencies.context.track_chunks(_chunks(file)):
                         scratch.append(chunk)
-        except (zipfile.BadZipFile, tarfile.TarError, zlib.error, EOFError, NotImplementedError) as error:
+        except _ARCHIVE_ERRORS as error:
             raise SnapshotDamaged(
                 f"the {kind} is corrupt: {error}",
                 subject=self.name,
@@ -347,32 +403,66 @@ class _Unwrapper:
             ) from error
         return packed
 
+    def _choose_member(self, files: Sequence[_PackedFile], path: Path, layer: FileFormat) -> _PackedFile | None:
+        """Return a member's database with its WAL, unless the archive has no WAL or also has another database."""
+        # Imported here, so that `snapshot status FILE` does not load the WAL parser.
+        from etcd_dr.workflows.wal_replay.member_log import (  # noqa: PLC0415
+            MAX_WAL_FILE_BYTES,
+            MemberLog,
+            find_member_entries,
+        )
+
+        by_name = {entry.name: entry for entry in files}
+        if len(files) > _MAX_ARCHIVE_FILES or (member := find_member_entries(by_name)) is None:
+            return None
+        # etcd keeps temporary databases next to its own, during a defragmentation or the transfer of a snapshot.
+        snap_dir = posixpath.dirname(member.database) if member.database is not None else None
+        others = (_kind_of(entry) for entry in files if posixpath.dirname(entry.name) != snap_dir)
+        if any(kind is not None and kind.is_database for kind in others):
+            return None
+        database = by_name[member.database] if member.database is not None else _PackedFile(open=BytesIO)
+        own_files = [database, *(by_name[name] for name in member.log.values())]
+        self._check_size(sum(entry.size_bytes for entry in own_files))
+        times = (entry.changed_at for entry in own_files if entry.changed_at and entry.changed_at >= FIRST_ETCD_RELEASE)
+        changed_at = max(times, default=datetime.max.replace(tzinfo=UTC))
+
+        def read_wal(name: str) -> bytes:
+            return _read_entry(path, layer, member.log[name], limit_bytes=MAX_WAL_FILE_BYTES)
+
+        log = MemberLog(list(member.log), read_wal)
+        return replace(database, member=UnwrappedMember(log, member.database is not None, changed_at))
+
     def _choose_entry(self, files: Sequence[_PackedFile], layer: FileFormat) -> _PackedFile:
         chosen = files
+        databases = []
         if 1 < len(files) <= _MAX_ARCHIVE_FILES:
             kinds = [(entry, _kind_of(entry)) for entry in files]
             databases = [entry for entry, kind in kinds if kind is not None and kind.is_database]
             chosen = databases or [entry for entry, kind in kinds if kind is not None and kind.is_layer]
         if len(chosen) != 1:
+            names = ", ".join(escape_unprintable(entry.name) for entry in databases[:_MAX_LISTED_ENTRIES])
+            found = f" (it has {len(databases)}: {names})" if databases else ""
             raise UnsupportedFormat(
                 f"the {layer.value} archive contains {format_count(len(files), 'file')}, but must contain exactly one "
-                "etcd "
-                "database",
+                f"etcd database{found}",
                 subject=self.name,
                 next_step=hint(
                     "Extract the archive, then specify the database file:",
                     ShellCommand("unzip FILE" if layer is FileFormat.ZIP else "tar --extract --file FILE"),
                 ),
             )
-        if chosen[0].size_bytes > self.limit_bytes:
+        self._check_size(chosen[0].size_bytes)
+        return chosen[0]
+
+    def _check_size(self, size_bytes: int) -> None:
+        if size_bytes > self.limit_bytes:
             raise SnapshotDamaged(
-                f"the archive declares an extracted size of {chosen[0].size_bytes} bytes, which exceeds the limit of "
+                f"the archive declares an extracted size of {size_bytes} bytes, which exceeds the limit of "
                 f"{self.limit_bytes} bytes",
                 subject=self.name,
                 next_step="Do not trust this file. An etcd database is a few GB at most.",
                 context={"limit_bytes": self.limit_bytes},
             )
-        return chosen[0]
 
     def not_a_database(self, facts: ParsedBackupName, kind: FileKind, layers: list[str]) -> UnsupportedFormat:
         inside = f" (inside {', '.join(layers)})" if layers else ""

@@ -15,8 +15,8 @@ The steps are:
 
 from __future__ import annotations
 
-import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Protocol
 
@@ -24,7 +24,6 @@ from etcd_dr import boltdb
 from etcd_dr.boltdb.examination import bumped_hash_kv
 from etcd_dr.domain.changes.change_log import RestorePoint
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH, DatabaseStatus
-from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.recovery.planning.etcd_versions import server_version
 from etcd_dr.domain.snapshots.revision_bump import bump_for, highest_logged
@@ -34,15 +33,14 @@ from etcd_dr.errors import SnapshotDamaged
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.files import FileSink, ScratchDirectories, atomic_file
+from etcd_dr.ports.files import FileSink, PartialFile, ScratchDirectories, atomic_file
 from etcd_dr.ports.programs import MemberRestoreRequest, Restorer
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.build import RestorePointFile, estimate_database_bytes, fetch_restore_point
 from etcd_dr.workflows.changes.read import read_change_log
-from etcd_dr.workflows.snapshots.fetch import FetchedDatabase
+from etcd_dr.workflows.snapshots.fetch import FetchedDatabase, write_snapshot_file
 from etcd_dr.workflows.transfer import fetch_snapshot
 
-_BLOCK_BYTES = 1 << 20
 _PLACEHOLDER_PEER_URLS = ("http://localhost:2380",)
 """Placeholder peer URLs. The restore tool requires them, although the restored member is never started."""
 
@@ -91,43 +89,61 @@ def fetch_bumped(
         dependencies.directories.open(expected_bytes=drill_disk_space_bytes(size_bytes)) as directory,
     ):
         plain = directory / "snapshot.db"
-        data_dir = directory / "raised.etcd"
         built = _fetch(restore_point, plain, dependencies=dependencies, known=known)  # 2
-        with dependencies.context.phase("bumping the revision"):
-            before = _read_status(plain, dependencies.context, before_bump=True)
-            now = dependencies.context.clock.now()
-            log = read_change_log(dependencies.archive)
-            highest = highest_logged((span.last for span in log.spans), snapshots=known, until=now)
-            bump = bump_for(before.current_revision, highest_seen=highest, snapshots=known, until=now)
-            restore_single_member(
-                plain,
-                data_dir,
-                dependencies=dependencies,
-                server=server,
-                name="default",
-                peer_urls=_PLACEHOLDER_PEER_URLS,
-                bump_revision=bump,
-                checks_trailer=False,  # every page has been checked, and the result is verified separately
-            )
-            plain.unlink()
-            after = _read_status(data_dir / MEMBER_DATABASE_PATH, dependencies.context)  # 3
-        expected = bumped_hash_kv(before.hash_before_bump or 0, last_revision=before.revision, bump=bump)
-        if after.hash_kv != expected:
-            raise SnapshotDamaged(
-                f"the hash (HashKV) after the revision bump is {after.hash_kv}, but {expected} was expected",
-                subject=f"snapshot {restore_point.snapshot.id}",
-                next_step=hint("No file was written. Choose another snapshot:", ShellCommand("etcd-dr snapshot list")),
-            )
-        written_bytes = 0
-        sha256 = hashlib.sha256()
-        with dependencies.context.phase("writing", total_bytes=size_bytes):
-            for block in dependencies.context.track_chunks(_with_trailer(data_dir / MEMBER_DATABASE_PATH)):  # 4
-                sha256.update(block)
-                written_bytes += len(block)
-                part.write(block)
-    return FetchedDatabase(
-        destination, written_bytes, Digest.of_sha256(sha256.digest()), expected.revision, built, revision_bump=bump
-    )
+        log = read_change_log(dependencies.archive)
+        now = dependencies.context.clock.now()
+        bumped = write_bumped(
+            plain,
+            part,
+            destination,
+            server=server,
+            subject=f"snapshot {restore_point.snapshot.id}",
+            dependencies=dependencies,
+            highest_seen=highest_logged((span.last for span in log.spans), snapshots=known, until=now),
+            known=known,
+        )
+    return replace(bumped, built=built)
+
+
+def write_bumped(
+    plain: Path,
+    part: PartialFile,
+    destination: Path,
+    *,
+    server: EtcdVersion | None,
+    subject: str,
+    dependencies: SingleMemberRestoreDependencies,
+    highest_seen: int | None = None,
+    known: Sequence[Snapshot] = (),
+) -> FetchedDatabase:
+    """Write a database to `part` with a bumped revision. `plain` must be in a scratch directory, and is deleted."""
+    context = dependencies.context
+    data_dir = plain.with_name("raised.etcd")
+    database = data_dir / MEMBER_DATABASE_PATH
+    with context.phase("bumping the revision"):
+        before = _read_status(plain, context, before_bump=True)
+        bump = bump_for(before.current_revision, highest_seen=highest_seen, snapshots=known, until=context.clock.now())
+        restore_single_member(
+            plain,
+            data_dir,
+            dependencies=dependencies,
+            server=server,
+            name="default",
+            peer_urls=_PLACEHOLDER_PEER_URLS,
+            bump_revision=bump,
+            checks_trailer=False,  # every page has been checked, and the result is verified separately
+        )
+        plain.unlink()
+        after = _read_status(database, context)  # 3
+    expected = bumped_hash_kv(before.hash_before_bump or 0, last_revision=before.revision, bump=bump)
+    if after.hash_kv != expected:
+        raise SnapshotDamaged(
+            f"the hash (HashKV) after the revision bump is {after.hash_kv}, but {expected} was expected",
+            subject=subject,
+            next_step=hint("No file was written. Choose another snapshot:", ShellCommand("etcd-dr snapshot list")),
+        )
+    size_bytes, digest = write_snapshot_file(database, part, size_bytes=database.stat().st_size, context=context)  # 4
+    return FetchedDatabase(destination, size_bytes, digest, expected.revision, revision_bump=bump)
 
 
 def restore_single_member(
@@ -201,12 +217,3 @@ def _read_status(database: Path, context: Context, *, before_bump: bool = False)
             next_step=hint("No file was written. Choose another snapshot:", ShellCommand("etcd-dr snapshot list")),
         )
     return examination.status
-
-
-def _with_trailer(database: Path) -> Iterator[bytes]:
-    sha256 = hashlib.sha256()
-    with database.open("rb") as file:
-        while block := file.read(_BLOCK_BYTES):
-            sha256.update(block)
-            yield block
-    yield sha256.digest()

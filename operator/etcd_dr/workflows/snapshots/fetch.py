@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,7 +11,8 @@ from typing import TYPE_CHECKING
 from etcd_dr.domain.changes.change_log import RestorePoint
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.ports.files import FileSink, atomic_file
+from etcd_dr.ports.context import Context
+from etcd_dr.ports.files import FileSink, PartialFile, atomic_file
 from etcd_dr.workflows.transfer import fetch_snapshot
 
 if TYPE_CHECKING:
@@ -33,6 +35,20 @@ class FetchedDatabase:
     revision: int
     built: RestorePointFile | None = None
     revision_bump: int = 0
+
+
+def write_snapshot_file(database: Path, part: PartialFile, *, size_bytes: int, context: Context) -> tuple[int, Digest]:
+    """Write the first `size_bytes` of a database and their checksum. Return the size and digest of the result."""
+    sha256 = hashlib.sha256()
+    with context.phase("writing", total_bytes=size_bytes), database.open("rb") as file:
+        for block in context.track_chunks(iter(lambda: file.read(min(_BLOCK_BYTES, size_bytes - file.tell())), b"")):
+            sha256.update(block)
+            part.write(block)
+        written_bytes = file.tell()
+    trailer = sha256.digest()
+    part.write(trailer)
+    sha256.update(trailer)
+    return written_bytes + len(trailer), Digest.of_sha256(sha256.digest())
 
 
 def fetch_database(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
@@ -12,8 +12,7 @@ from shlex import quote
 from etcd_dr import boltdb
 from etcd_dr.domain.etcd_version import ETCDCTL_34_RESTORE_WARNING, EtcdVersion, manual_restore_command, restore_tool
 from etcd_dr.domain.nodes.distributions import K0S, K3S, RKE2, DistributionServer
-from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.manifest import Manifest, membership_options
+from etcd_dr.domain.snapshots.manifest import TopologyMember, membership_options
 from etcd_dr.domain.snapshots.platform import BackupRules, ManualRestore
 from etcd_dr.domain.snapshots.revision_bump import bump_for
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -40,15 +39,37 @@ class RestoreInstructions:
     member_commands: Mapping[str, str] = field(default_factory=dict)
 
 
+@dataclass(frozen=True, slots=True)
+class SourceCluster:
+    """The properties of a snapshot's cluster that determine the restore commands."""
+
+    version: EtcdVersion | None
+    topology: Sequence[TopologyMember]
+    platform: str = "etcd"
+    original_name: str = ""
+
+    @classmethod
+    def of(cls, snapshot: Snapshot) -> SourceCluster:
+        source = snapshot.manifest.source
+        version = EtcdVersion.parse(snapshot.summary.etcd_version or "")
+        return cls(version, snapshot.manifest.topology, source.platform, source.original_name or "")
+
+
 def restore_instructions(
-    fetched: FetchedDatabase, snapshot: Snapshot, catalog: Catalog, *, server: DistributionServer | None, now: datetime
+    fetched: FetchedDatabase,
+    source: SourceCluster,
+    known: Sequence[Snapshot],
+    *,
+    server: DistributionServer | None,
+    now: datetime,
 ) -> RestoreInstructions:
+    """Return the restore commands for a file. `known` lists the cluster's stored snapshots, oldest first."""
     file = quote(str(fetched.path))
-    if platform_restore := _platform_restore_command(fetched.path, snapshot, server):
+    if platform_restore := _platform_restore_command(fetched.path, source, server):
         command, note = platform_restore
         return RestoreInstructions(command, note if fetched.revision_bump else f"{_NO_REVISION_BUMP_WARNING} {note}")
-    version = EtcdVersion.parse(snapshot.summary.etcd_version or "")
-    bump = bump_for(fetched.revision, snapshots=catalog.snapshots, until=now)
+    version = source.version
+    bump = bump_for(fetched.revision, snapshots=known, until=now)
     program, options = manual_restore_command(version, bump_revision=bump)
     legacy_note = f" {ETCDCTL_34_RESTORE_WARNING}." if restore_tool(version) == "etcdctl" else ""
     command = " ".join(
@@ -63,7 +84,7 @@ def restore_instructions(
             f"etcd {version} cannot bump the revision, so Kubernetes watchers and caches will miss changes. "
             "Download the file with --with-revision-bump."
         )
-    topology = snapshot.manifest.topology
+    topology = source.topology
     token = f"restored-{now:%Y%m%dT%H%M%SZ}"
     if sum(not member.is_learner for member in topology) < 2:
         return RestoreInstructions(command, note + legacy_note)
@@ -76,13 +97,12 @@ def restore_instructions(
 
 
 def _platform_restore_command(
-    file: Path, snapshot: Snapshot, server: DistributionServer | None
+    file: Path, source: SourceCluster, server: DistributionServer | None
 ) -> ManualRestore | None:
     """Return the restore command of the platform or distribution, or None if etcd's own tools are used."""
-    manifest = snapshot.manifest
-    if restore := BackupRules.for_platform(manifest.source.platform).manual_restore(file):
+    if restore := BackupRules.for_platform(source.platform).manual_restore(file):
         return restore
-    if "k0s_backup_" in (manifest.source.original_name or "") or (server is not None and server.distribution is K0S):
+    if "k0s_backup_" in source.original_name or (server is not None and server.distribution is K0S):
         return ManualRestore(
             (
                 f"(set -C; cat {quote(str(file))} > k0s/etcd-snapshot.db && cd k0s && tar -czf - * > ../raised.tar.gz) "
@@ -93,7 +113,7 @@ def _platform_restore_command(
                 "k0s/. Then rejoin the other controllers. See `etcd-dr docs restore-an-external-backup`."
             ),
         )
-    server = server or _detect_server(file, manifest)
+    server = server or _detect_server(file, source)
     if server is None:
         return None
     return ManualRestore(
@@ -105,9 +125,9 @@ def _platform_restore_command(
     )
 
 
-def _detect_server(file: Path, manifest: Manifest) -> DistributionServer | None:
-    is_k3s = manifest.source.platform == "k3s"
-    if not is_k3s and not any(_K3S_MEMBER_NAME.fullmatch(member.name) for member in manifest.topology):
+def _detect_server(file: Path, source: SourceCluster) -> DistributionServer | None:
+    is_k3s = source.platform == "k3s"
+    if not is_k3s and not any(_K3S_MEMBER_NAME.fullmatch(member.name) for member in source.topology):
         return None
     keys = [key for key, _ in boltdb.records_with(file, (b"/bootstrap/", b".node-password."))]
     if not is_k3s and not keys:

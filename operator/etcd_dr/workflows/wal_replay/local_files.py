@@ -2,31 +2,117 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import shlex
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
+from etcd_dr.domain.wal_position import is_wal_name
 from etcd_dr.errors import FileUnreadable
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
+from etcd_dr.workflows.wal_replay.member_log import MemberLog
 from etcd_dr.workflows.wal_replay.member_state import MemberFileAccess
 
 _CHUNK_BYTES = 1 << 20
+
+
+class _FileVersion(NamedTuple):
+    modified_at_ns: int
+    size_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class LocalMember:
+    """A member's files on this machine. `files` has the version of each file at the time when it was found."""
+
+    database: Path | None
+    files: Mapping[Path, _FileVersion]
+
+    @property
+    def log(self) -> MemberLog:
+        paths = {path.name: path for path in self.files if path != self.database}
+        return MemberLog(list(paths), partial(_read_file, paths))
+
+    def modified_at(self, *, only_database: bool = False) -> datetime:
+        paths = (path for path in self.files if path == self.database or not only_database)
+        newest_ns = max(self.files[path].modified_at_ns for path in paths)
+        return datetime.fromtimestamp(newest_ns / 1e9, UTC)
+
+    def has_changed(self) -> bool:
+        try:
+            return any(_read_version(path) != version for path, version in self.files.items())
+        except OSError:
+            return True
+
+
+def find_local_member(path: Path, *, wal_dir: Path | None = None) -> LocalMember | None:
+    """Find the files of a data directory, of one of its subdirectories, or of a `snap/db` that has a WAL.
+
+    `wal_dir` is used if the directory does not contain a WAL. Raises FileUnreadable.
+    """
+    try:
+        for member in _member_directories(path):
+            snap_files = _list_files(member / "snap")
+            database = next((file for file in snap_files if file.name == "db"), None)
+            wal_files = _list_wal_files(member / "wal")
+            if not wal_files and wal_dir is not None and (member / "snap").is_dir():
+                wal_files = _list_wal_files(wal_dir)
+            if wal_files or (database is not None and path.is_dir()):
+                files = [*(file for file in snap_files if file == database or file.suffix == ".snap"), *wal_files]
+                return LocalMember(database, {file: _read_version(file) for file in files})
+    except OSError as error:
+        raise FileUnreadable(
+            f"cannot read the path: {(error.strerror or str(error)).lower()}",
+            subject=str(error.filename or path),
+            next_step=hint(
+                "Check the permissions. A data directory is usually readable only by root or the etcd user:",
+                ShellCommand(f"ls -ld {shlex.quote(str(error.filename or path))}"),
+            ),
+        ) from error
+    return None
+
+
+def _member_directories(path: Path) -> list[Path]:
+    if path.is_dir():
+        directory = path.resolve()
+        return [path / "member", path, *([directory.parent] if directory.name in ("snap", "wal") else [])]
+    if path.name == "db" and path.is_file() and (directory := path.parent.resolve()).name == "snap":
+        return [directory.parent]
+    return []
+
+
+def _list_files(directory: Path) -> list[Path]:
+    return [path for path in directory.iterdir() if path.is_file()] if directory.is_dir() else []
+
+
+def _list_wal_files(directory: Path) -> list[Path]:
+    return [path for path in _list_files(directory) if is_wal_name(path.name)]
+
+
+def _read_version(path: Path) -> _FileVersion:
+    file_stat = path.stat()
+    return _FileVersion(file_stat.st_mtime_ns, file_stat.st_size)
 
 
 def local_member_files(database: Path | None, wal_dir: Path | None, *, context: Context) -> MemberFileAccess:
     """Return access to a stopped member's files. Raises OSError if a directory cannot be listed."""
     directories = [directory for directory in (database.parent if database else None, wal_dir) if directory]
     paths = {path.name: path for directory in directories for path in directory.iterdir()}
-
-    def read_wal(name: str) -> bytes:
-        with _translate_read_errors(paths[name]):
-            return paths[name].read_bytes()
-
-    return MemberFileAccess(partial(_copy, database, context) if database else None, list(paths), read_wal)
+    copy = partial(copy_database, database, context) if database else None
+    return MemberFileAccess(copy, list(paths), partial(_read_file, paths))
 
 
-def _copy(source: Path, context: Context, destination: Path) -> None:
+def _read_file(paths: Mapping[str, Path], name: str) -> bytes:
+    with _translate_read_errors(paths[name]):
+        return paths[name].read_bytes()
+
+
+def copy_database(source: Path, context: Context, destination: Path) -> None:
     def chunks() -> Iterator[bytes]:
         with _translate_read_errors(source), source.open("rb") as file:
             yield from iter(partial(file.read, _CHUNK_BYTES), b"")

@@ -17,7 +17,7 @@ from etcd_dr.domain.changes.findings import evaluate_change_log
 from etcd_dr.domain.clock_skew import time_since
 from etcd_dr.domain.cluster import MemberStatus, format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.external_backups.evaluation import evaluate_external_files, evaluate_padding
+from etcd_dr.domain.external_backups.evaluation import evaluate_external_files, evaluate_padding, evaluate_wal_writes
 from etcd_dr.domain.findings import EvidenceValue, Finding, FindingCode, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import ControlPlaneObservation
@@ -849,3 +849,17 @@ def external_backups(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:
 def padded_backups(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:
     if facts.external_backups is not None and facts.failure is None:
         yield from evaluate_padding(facts.catalog)
+
+
+@rule.store(
+    FindingCode(
+        "watch.wal_writes",
+        "info",
+        "The newest external backup is a copy of a data directory, and its WAL has writes that its database lacks. A "
+        "restore of the backup uses only the database.",
+        "To recover these writes, run `etcd-dr snapshot import` on the backup before you restore.",
+    )
+)
+def unapplied_wal_writes(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:
+    if facts.external_backups is not None and facts.failure is None:
+        yield from evaluate_wal_writes(facts.catalog)

@@ -517,6 +517,28 @@ class TestWatchPadded:
         assert_no_finding(report.findings, "watch.padded")
 
 
+class TestWatchWalWrites:
+    def test_info_if_the_wal_has_later_writes(self) -> None:
+        health = HealthCheckBuilder()
+        store = health.add_store()
+        store.track_external_backups()
+        store.label_snapshot({"import.wal_writes": "3"})
+
+        report = health.report()
+
+        finding = assert_finding(report.findings, "watch.wal_writes", Severity.INFO)
+        assert finding.evidence["writes"] == "3"
+
+    def test_not_reported_for_an_ordinary_snapshot(self) -> None:
+        health = HealthCheckBuilder()
+        store = health.add_store()
+        store.track_external_backups()
+
+        report = health.report()
+
+        assert_no_finding(report.findings, "watch.wal_writes")
+
+
 class TestWatchSeveralClusters:
     def test_warning_for_files_from_two_clusters(self) -> None:
         health = HealthCheckBuilder()
