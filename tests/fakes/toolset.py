@@ -13,7 +13,7 @@ from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.etcd import EtcdConnector, EtcdLogin, MemberProbe
 from etcd_dr.ports.files import FileSink, ScratchDirectories, ScratchSpace
 from etcd_dr.ports.object_store import ObjectStore
-from etcd_dr.ports.programs import MemberHost, Restorer
+from etcd_dr.ports.programs import LogReplayer, MemberHost, Restorer
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.control_plane_files import ControlPlaneFileRequest
 from etcd_dr.workflows.snapshots.attempt import MemberGuard
@@ -49,6 +49,7 @@ class FakeToolset:
     directories: ScratchDirectories = _UNSET
     files: FileSink = _UNSET
     restorer: Restorer = _UNSET
+    replayer: LogReplayer = _UNSET
     host: MemberHost = _UNSET
     control_plane_files: ControlPlaneFileRequest | None = None
     key_files: KeyFiles | None = None

@@ -323,27 +323,29 @@ def _save_disaster_copy(
             labels={**target.labels, **labels},
             reason="disaster-copy",
             source=best.source,
+            is_rebuilt=best.is_rebuilt,
         )
         outcome = import_file(best.path, request, catalog, dependencies=ports)
     url, location = destination.finish(outcome.snapshot)
+    warnings = (*best.warnings, *outcome.warnings)
 
     document = DisasterCopyDocument(
         snapshot=SnapshotDocument.of(outcome.snapshot),
         url=url,
         is_new=outcome.is_new,
         verifications=tuple(map(VerificationDocument.of, outcome.snapshot.verifications)),
-        warnings=outcome.warnings,
+        warnings=warnings,
         copies=tuple(map(DatabaseCopyDocument.of, best.copies)),
     )
     rows: dict[Cell, Cell] = {
         "stored at": location,
-        "from": f"the database file on {outcome.snapshot.manifest.source.endpoint}",
+        "from": f"{best.origin} on {best.chosen.address}",
     }
     lines = []
     for copy in best.copies:
         description = f"revision {copy.status.current_revision}, {format_size(copy.size_bytes)}" if copy.status else "-"
         lines.append(f"copy from {copy.address}: {copy.problem or description}")
-    return _SaveResult(document, _result_page(invocation, outcome.snapshot, rows, lines, outcome.warnings))
+    return _SaveResult(document, _result_page(invocation, outcome.snapshot, rows, lines, warnings))
 
 
 def _result_page(

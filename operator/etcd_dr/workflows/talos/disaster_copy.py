@@ -1,8 +1,10 @@
-"""Copies etcd's database file from each reachable Talos node, and keeps the most up-to-date copy.
+"""Copies etcd's database from each reachable Talos node, applies the node's WAL, and keeps the most up-to-date copy.
 
 This is the fallback for a cluster that can no longer serve a snapshot.
 
-- Nodes are read in turn, so at most two copies are on disk. If a second does not fit, the first is kept.
+- Nodes are read in turn, so at most two copies are kept. If a second does not fit, the first is used.
+- A replay needs temporary space for two more copies. If it is impossible, the database is used alone, with a warning.
+- All WALs are compared first, because a write that a majority has logged may have been acknowledged.
 - A corrupt copy is downloaded again, because a running member may have modified the file mid-transfer.
 - Every database page is checked, because nodes do not report read errors.
 """
@@ -11,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
@@ -21,12 +24,20 @@ from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS, SnapshotLimits
 from etcd_dr.domain.snapshots.manifest import SourceFacts
 from etcd_dr.domain.talos.node_state import DATABASE_FILE
 from etcd_dr.domain.text import format_count
-from etcd_dr.errors import AccessDenied, EtcdError, LocalStorageFull, NoUsableMember
+from etcd_dr.domain.wal_replay.result import WalReplay
+from etcd_dr.errors import AccessDenied, EtcdError, FileUnreadable, LocalStorageFull, NoUsableMember
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import ScratchSpace
 from etcd_dr.ports.talos import TalosFleet, TalosNode
 from etcd_dr.workflows.reconnect import repeat_if_dropped
+from etcd_dr.workflows.talos.node_logs import NodeLogs, open_node_log
+from etcd_dr.workflows.wal_replay.member_state import OtherEvidence
+from etcd_dr.workflows.wal_replay.newest_database import (
+    NewestDatabaseDependencies,
+    describe_replay,
+    open_newest_database,
+)
 
 _MAX_ATTEMPTS = 3
 
@@ -45,21 +56,36 @@ class DisasterCopyDependencies(Protocol):
     def scratch(self) -> ScratchSpace: ...
 
 
+class BestCopyDependencies(DisasterCopyDependencies, NewestDatabaseDependencies, Protocol):
+    pass
+
+
+@dataclass(frozen=True, slots=True)
+class _NodeData:
+    """A node's newest data. `replay` is None if the node's WAL was not used."""
+
+    copy: DatabaseCopy
+    path: Path | None = None
+    replay: WalReplay | None = None
+    is_rebuilt: bool = False
+
+
 @contextmanager
-def open_best_copy(addresses: Sequence[str], *, dependencies: DisasterCopyDependencies) -> Iterator[BestCopy]:
+def open_best_copy(addresses: Sequence[str], *, dependencies: BestCopyDependencies) -> Iterator[BestCopy]:
     """Copy the database from each node, and yield the most up-to-date copy that is intact.
 
     The copy is deleted when the context exits. Raises NoUsableMember if no copy is intact.
     """
     copies: list[DatabaseCopy] = []
     denials: list[AccessDenied] = []
-    best: tuple[DatabaseCopy, Path] | None = None
+    best: _NodeData | None = None
+    logs = NodeLogs.read(addresses, dependencies=dependencies)
     with ExitStack() as best_stack:
         for address in addresses:
             dependencies.context.raise_if_cancelled()
             with ExitStack() as attempt_stack:
                 try:
-                    copy, path = _copy_with_retries(address, attempt_stack, dependencies)
+                    data = _read_node(address, logs, attempt_stack, dependencies)
                 except (EtcdError, LocalStorageFull) as error:
                     if isinstance(error, LocalStorageFull) and best is None:
                         raise
@@ -67,12 +93,12 @@ def open_best_copy(addresses: Sequence[str], *, dependencies: DisasterCopyDepend
                         denials.append(error)
                     copies.append(DatabaseCopy(address, problem=error.message))
                     continue
-                copies.append(copy)
-                if copy.is_better_than(best[0] if best else None):
+                copies.append(data.copy)
+                if data.copy.is_better_than(best.copy if best else None):
                     best_stack.close()
                     best_stack.push(attempt_stack.pop_all())
-                    best = (copy, path)
-        if best is None:
+                    best = data
+        if best is None or best.path is None:
             if denials and len(denials) == len(copies):
                 raise denials[0]
             problems = "; ".join(f"{copy.address}: {copy.problem}" for copy in copies)
@@ -85,9 +111,38 @@ def open_best_copy(addresses: Sequence[str], *, dependencies: DisasterCopyDepend
             dependencies.context.events.emit(
                 "database.copied", node=copy.address, bytes=copy.size_bytes, reason=copy.problem or None
             )
-        chosen, path = best
-        source = SourceFacts(kind="talos", endpoint=chosen.address, platform="talos")
-        yield BestCopy(path, chosen, tuple(copies), source)
+        source = SourceFacts(kind="talos", endpoint=best.copy.address, platform="talos")
+        origin = best.replay.origin if best.replay is not None else "the database"
+        warnings = (*(describe_replay(best.replay) if best.replay else ()), *logs.describe_loss(best.copy, best.replay))
+        yield BestCopy(best.path, best.copy, tuple(copies), source, origin, best.is_rebuilt, warnings)
+
+
+def _read_node(address: str, logs: NodeLogs, stack: ExitStack, dependencies: BestCopyDependencies) -> _NodeData:
+    """Return the newest data of a node. Its file is deleted when `stack` is closed."""
+    download = stack.enter_context(ExitStack())
+    try:
+        data = _NodeData(*_copy_with_retries(address, download, dependencies))
+    except EtcdError as error:
+        if address not in logs.ends or isinstance(error, AccessDenied):
+            raise
+        data = _NodeData(DatabaseCopy(address, problem=error.message))
+    if address not in logs.ends:
+        return data
+    evidence = OtherEvidence(peers=logs.peers_of(address))
+    try:
+        with open_node_log(address, dependencies=dependencies) as log:
+            newest = stack.enter_context(open_newest_database(data.path, log, evidence, dependencies=dependencies))
+    except (EtcdError, FileUnreadable) as error:
+        logs.problems[address] = error.message
+        return data
+    if newest.path is None:
+        problem = "; ".join(filter(None, (data.copy.problem or newest.replay.damage, newest.replay.obstacle)))
+        return _NodeData(DatabaseCopy(address, data.copy.size_bytes, problem=problem.partition("\n")[0]))
+    if not newest.is_rebuilt:
+        return _NodeData(data.copy, data.path, newest.replay)
+    download.close()
+    copy = DatabaseCopy(address, newest.path.stat().st_size, newest.replay.status)
+    return _NodeData(copy, newest.path, newest.replay, is_rebuilt=True)
 
 
 def _copy_with_retries(
