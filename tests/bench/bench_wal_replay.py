@@ -45,15 +45,16 @@ from etcd_dr.adapters.etcd_programs import InstalledPrograms
 from etcd_dr.adapters.log_replayer import EtcdLogReplayer
 from etcd_dr.adapters.restorer import EtcdutlRestorer
 from etcd_dr.domain.wal_replay.result import BaseState
-from etcd_dr.workflows.wal_replay.local_files import local_member_files
-from etcd_dr.workflows.wal_replay.member_state import OtherEvidence, build_member_state
+from etcd_dr.workflows.wal_replay.local_files import copy_database, find_local_member
+from etcd_dr.workflows.wal_replay.member_state import MemberFileAccess, OtherEvidence, build_member_state
 from fakes.context import fake_context
 
 member, tools, mode = Path(sys.argv[1]), Path(sys.argv[2]), sys.argv[3]
 context = fake_context()
 programs = InstalledPrograms([tools], search_path="")
 replayer = EtcdLogReplayer(programs, EtcdutlRestorer(programs))
-files = local_member_files(member / "snap/db", member / "wal", context=context)
+log = find_local_member(member).log
+files = MemberFileAccess(lambda path: copy_database(member / "snap/db", context, path), log.file_names, log.read_wal)
 if mode == "search":
     files = replace(files, copy_database=lambda path: os.link(member / "snap/db", path))
     replayer = SimpleNamespace(replay=lambda *_, **__: sys.exit(0))

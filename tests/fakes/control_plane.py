@@ -85,6 +85,18 @@ class FakeFault:
     halfway: bool
 
 
+class FakeMemberFiles:
+    """Lists the WAL and Raft snapshot files in `FakeData.files`."""
+
+    def __init__(self, data: FakeData) -> None:
+        self._files = {Path(path).name: content for path, content in data.files.items()}
+        self.logs = [name for name in self._files if name.endswith(".wal")]
+        self.snapshots = [name for name in self._files if name.endswith(".snap")]
+
+    def read(self, name: str, *, limit_bytes: int | None = None) -> bytes:
+        return self._files[name][:limit_bytes]
+
+
 class FakeNode:
     """Implements ports.control_plane.Node. Tests can set any attribute. `calls` records the calls in order."""
 
@@ -301,6 +313,9 @@ class FakeNode:
             return WalPosition(last_index, last_term=1, commit_index=last_index, pending_writes=pending)
 
         return self._call("read_wal_position", deadline, read)
+
+    def member_files(self, *, deadline: float) -> FakeMemberFiles:
+        return self._call("member_files", deadline, lambda: FakeMemberFiles(self._existing()))
 
     def read_v2_keys(self, *, deadline: float) -> Collection[str]:
         return self._call("read_v2_keys", deadline, lambda: self._existing().v2_keys)

@@ -247,6 +247,38 @@ def test_rebuilds_from_a_survivor_whose_etcd_is_down(talos_simulator: StartSimul
     assert simulator.get(b"/newer") == b"than the snapshot"
 
 
+def test_rebuilds_from_the_wal_of_a_survivor_with_a_zeroed_database(
+    talos_simulator: StartSimulator, tmp_path: Path
+) -> None:
+    simulator = talos_simulator()
+    harness = TalosHarness(simulator, tmp_path)
+    survivor, *lost = simulator.machines
+    harness.save_snapshot()
+    simulator.put(b"/newer", b"than the snapshot")
+    simulator.put(b"/later", b"records that the first write is committed")
+    simulator.put(b"/last", b"may not have reached the survivor")
+    simulator.client(survivor).download("EtcdSnapshot")
+    harness.wipe(*lost)
+    harness.crash(survivor, "panic: invalid database")
+    database = survivor.node.path("/var/lib/etcd/member/snap/db")
+    database.write_bytes(bytes(database.stat().st_size))
+
+    plan = harness.plan()
+
+    def stop_crashing() -> None:
+        _wait_for_step(harness, "talos-await-ready")
+        survivor.faults.etcd_crashes_with = None
+
+    with ThreadPoolExecutor(1) as executor:
+        executor.submit(stop_crashing)
+        result = harness.run_plan()
+
+    assert plan["chosen"]["way"] == "rebuild"
+    assert result.status == 0, result.err
+    assert harness.is_recovered()
+    assert simulator.get(b"/newer") == b"than the snapshot"
+
+
 def _wait_for_step(harness: TalosHarness, kind: str) -> None:
     harness.simulator.wait_until(lambda: harness.has_started_step(kind), deadline_seconds=180)
 

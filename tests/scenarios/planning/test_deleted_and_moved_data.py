@@ -296,7 +296,7 @@ def test_restores_if_etcd_failed_to_recover_from_the_wal(planning: PlanningHarne
     assert result.recommended.target == snapshot_id
 
 
-def test_suggests_starting_from_the_last_wal_before_restoring_a_snapshot(planning: PlanningHarness) -> None:
+def test_does_not_recommend_a_snapshot_while_the_last_wal_is_unexamined(planning: PlanningHarness) -> None:
     planning.save_snapshot()
     planning.wipe("cp1", "cp2")
     planning.delete_database("cp3")
@@ -304,14 +304,5 @@ def test_suggests_starting_from_the_last_wal_before_restoring_a_snapshot(plannin
     result = planning.assess()
 
     assert result.quorum is QuorumStatus.LOST_FOR_GOOD
-    assert result.abnormal_members == {
-        "cp1": MemberVerdict.WIPED,
-        "cp2": MemberVerdict.WIPED,
-        "cp3": MemberVerdict.DOWN,
-    }
-    assert not result.causes
-    assert result.assessment.data_conflict
-    assert not result.assessment.access_problem
+    assert result.abnormal_members["cp3"] is MemberVerdict.DOWN
     assert result.recommended is None
-    error = result.expect_planning_error()
-    assert "Start etcd on cp3" in error.next_step

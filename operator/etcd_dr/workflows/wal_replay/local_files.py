@@ -16,7 +16,6 @@ from etcd_dr.errors import FileUnreadable
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.workflows.wal_replay.member_log import MemberLog
-from etcd_dr.workflows.wal_replay.member_state import MemberFileAccess
 
 _CHUNK_BYTES = 1 << 20
 
@@ -97,14 +96,6 @@ def _list_wal_files(directory: Path) -> list[Path]:
 def _read_version(path: Path) -> _FileVersion:
     file_stat = path.stat()
     return _FileVersion(file_stat.st_mtime_ns, file_stat.st_size)
-
-
-def local_member_files(database: Path | None, wal_dir: Path | None, *, context: Context) -> MemberFileAccess:
-    """Return access to a stopped member's files. Raises OSError if a directory cannot be listed."""
-    directories = [directory for directory in (database.parent if database else None, wal_dir) if directory]
-    paths = {path.name: path for directory in directories for path in directory.iterdir()}
-    copy = partial(copy_database, database, context) if database else None
-    return MemberFileAccess(copy, list(paths), partial(_read_file, paths))
 
 
 def _read_file(paths: Mapping[str, Path], name: str) -> bytes:

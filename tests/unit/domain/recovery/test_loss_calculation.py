@@ -33,11 +33,11 @@ from etcd_dr.domain.recovery.data_loss.losses import (
     end_of_log_loss,
     last_possible_write_time,
     point_in_time_loss,
-    rebuild_loss,
     restore_loss,
     restore_loss_after_data_loss,
     with_missing_data,
 )
+from etcd_dr.domain.recovery.data_loss.rebuild_loss import rebuild_loss
 from etcd_dr.domain.snapshots.revision_bump import WrittenRevisions
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_duration
@@ -494,7 +494,8 @@ def test_rebuild_may_lose_writes_that_another_voter_acknowledged() -> None:
     loss = rebuild_loss(failed_cluster(survivor, member("cp2")), survivor, LaterWrites())
 
     assert loss.revisions is None
-    assert "cp1 had not yet applied" in loss.text
+    assert loss.text.startswith("unknown")
+    assert "the WAL of cp2 could not be read" in loss.text
 
 
 # Evidence that the restore point and the members have different histories

@@ -74,5 +74,5 @@ def _describe_unknown_loss(members: Sequence[MemberAssessment], remaining: str) 
         return f"unknown: any write after revision {survivor.revision}, because {cause}{included}"
     if survivor.readable_wal is None:
         return f"possibly the most recent writes (any write that {survivor.name} had not yet applied)"
-    unseen = "any write that only the lost members had received"
+    unseen = f"any write that {survivor.name} had not yet received"
     return f"{remaining}, and {unseen}" if remaining else f"possibly the most recent writes ({unseen})"

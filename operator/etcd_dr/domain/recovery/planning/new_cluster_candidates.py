@@ -385,6 +385,7 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
         )
 
     platform_warnings = rules.restore_warnings(situation, snapshot)
+    unread_notes = unreadable_member_notes(survivors)
     manual_steps = preconditions.manual_steps
     # Do not suggest a manual restore if the old cluster may still have newer data.
     if situation.new_membership.preconditions.manual_steps and old_cluster_preconditions == NO_PRECONDITIONS:
@@ -399,7 +400,7 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
         switches=options.enabled_flags,
         restore_point=restore_point,
         summary=summary,
-        warnings=_flatten_nonempty(platform_warnings, choice.warnings, choice.selection_warnings),
+        warnings=_flatten_nonempty(platform_warnings, choice.warnings, choice.selection_warnings, unread_notes),
         selection_warnings=choice.selection_warnings,
         reasons=_flatten_nonempty(
             platform_warnings,
@@ -407,7 +408,7 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
             rules.restore_notes(assessment),
             choice.reasons,
             _compare_with_store(assessment, survivors.survivor, choice),
-            unreadable_member_notes(survivors),
+            unread_notes,
             _wrong_store_warnings(assessment),
             (compatibility.note, describe_histories(assessment)),
             situation.new_membership.exclusion_notes,

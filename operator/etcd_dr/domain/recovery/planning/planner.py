@@ -50,7 +50,7 @@ from etcd_dr.domain.recovery.planning.replacement import (
     replaced_members,
 )
 from etcd_dr.domain.recovery.planning.situation import RecoverySituation
-from etcd_dr.domain.recovery.planning.source_choice import snapshot_source, survivor_source
+from etcd_dr.domain.recovery.planning.source_choice import replay_problem, snapshot_source, survivor_source
 from etcd_dr.domain.recovery.planning.v2_plan import v2_differences, with_v2_loss
 from etcd_dr.domain.recovery.steps import (
     FenceWriters,
@@ -275,6 +275,7 @@ def build_no_method_error(
     )
     if not method_hints and not is_requested:
         method_hints = list(obstacles)
+    lacks_snapshot = any(c.method is RecoveryMethod.RESTORE and not c.target for c in candidates)
     manual_steps = dict.fromkeys(step for c in candidates for step in c.manual_steps)
     next_step = hint(
         *assessment.urgent_actions,
@@ -283,7 +284,7 @@ def build_no_method_error(
         ShellCommand(f"etcd-dr recover assess --cluster {assessment.cluster}"),
         *method_hints,
         *(f"Manual step: {step}" for step in manual_steps),
-        "" if any(c.is_possible for c in candidates) else describe_remaining_data(assessment),
+        describe_remaining_data(assessment) if lacks_snapshot and not assessment.store_ownership.problem else "",
     )
     error = NothingPossible(problem_summary(problem), subject=assessment.cluster, next_step=next_step)
     error.methods = [
@@ -332,6 +333,9 @@ def _explain_no_recommendation(assessment: Assessment, candidates: Sequence[Cand
         return f"it is unknown whether quorum is permanently lost; {assessment.reason}"
     if histories := describe_histories(assessment):
         return histories
+    for member in assessment.members:
+        if not member.can_be_source and (problem := replay_problem(member)):
+            return f"{member.name} may have the newest data, but {problem}"
     if not assessment.has_quorum:
         return f"quorum is lost; {assessment.reason}"
     no_action = _find_candidate(candidates, RecoveryMethod.NOTHING)

@@ -16,7 +16,8 @@ _BACKUP_LOCATIONS = (
 
 def describe_remaining_data(assessment: Assessment) -> str:
     """Return advice for a cluster whose members have no complete data, or an empty string for any other cluster."""
-    if assessment.quorum is not QuorumStatus.LOST_FOR_GOOD or any(m.can_be_source for m in assessment.members):
+    has_source = any(member.can_be_source for member in assessment.members)
+    if assessment.quorum is not QuorumStatus.LOST_FOR_GOOD or has_source or assessment.data_conflict:
         return ""
     damaged = [m for m in assessment.members if m.verdict is MemberVerdict.DAMAGED and m.has_data]
     has_wal = any(m.readable_wal is not None and m.readable_wal.last_index for m in damaged)

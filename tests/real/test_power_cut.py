@@ -1,0 +1,246 @@
+"""`etcd-dr` recovers real members whose files a power cut has damaged."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+
+from builders.torn_database import zero_newest_root_page
+from etcd_dr import boltdb
+from etcd_dr.adapters.context import CancellationSwitch
+from etcd_dr.adapters.local.nodes import open_local
+from etcd_dr.adapters.nodes.member_files import read_member_list
+from etcd_dr.errors import NothingPossible, SnapshotDamaged
+from real.member_log import wait_until_exited
+from real.peers.local_cluster import LocalCluster
+from real.recovery_driver import RecoveryDriver
+
+pytestmark = pytest.mark.suite("recovery")
+
+MakeDriver = Callable[..., RecoveryDriver]
+
+
+@pytest.fixture
+def make_driver(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[MakeDriver]:
+    with ExitStack() as stack:
+
+        def make(size: int = 1) -> RecoveryDriver:
+            cluster = fresh_cluster(size=size, flags=("--snapshot-count=20",))
+            return stack.enter_context(RecoveryDriver(cluster, tmp_path))
+
+        yield make
+
+
+def database_of(driver: RecoveryDriver, name: str = "m1") -> Path:
+    return driver.data_dir(name) / "member/snap/db"
+
+
+def fill_and_commit(driver: RecoveryDriver, keys: int) -> bytes:
+    """Write keys, wait until every database file has them, and return the first member's file."""
+    revision = driver.fill(keys)
+    deadline = time.monotonic() + 60
+    for member in reversed(driver.cluster.members):
+        while True:
+            content = database_of(driver, member.name).read_bytes()
+            status = boltdb.examine(content).status
+            if status is not None and status.current_revision == revision:
+                break
+            assert time.monotonic() < deadline, f"{member.name} has not committed revision {revision}"
+    return content
+
+
+def zero_database(driver: RecoveryDriver, name: str = "m1") -> None:
+    database = database_of(driver, name)
+    database.write_bytes(bytes(database.stat().st_size))
+
+
+def revert_database_and_crash(driver: RecoveryDriver, content: bytes) -> None:
+    driver.cluster.kill()
+    database_of(driver).write_bytes(content)
+    driver.start("m1")
+    wait_until_exited(driver.cluster.member("m1"))
+
+
+def restart_the_wal(driver: RecoveryDriver) -> None:
+    """Restore the cluster, so that the new WAL lacks the existing keys, as it does after its first file is purged."""
+    driver.take_snapshot()
+    driver.wipe("m1")
+    driver.recover()
+
+
+def empty_the_store(driver: RecoveryDriver) -> None:
+    for entry in Path(driver.document["stores"][0]["directory"]["path"]).iterdir():
+        shutil.rmtree(entry)
+
+
+def remove_etcd_program(driver: RecoveryDriver) -> None:
+    tools = driver.directory / "tools-without-etcd"
+    tools.mkdir()
+    for program in filter(None, (driver.cluster.binaries.etcdutl, driver.cluster.binaries.etcdctl)):
+        (tools / program.name).symlink_to(program)
+    driver.document["tools"]["directories"] = [str(tools)]
+    driver.write()
+
+
+@pytest.mark.suite("integration")
+def test_torn_database_is_recovered_without_a_backup(make_driver: MakeDriver) -> None:
+    driver = make_driver()
+    fill_and_commit(driver, 30)
+    fill_and_commit(driver, 1)
+    driver.cluster.kill()
+    zero_newest_root_page(database_of(driver))
+    damaged = database_of(driver).read_bytes()
+
+    plan, _ = driver.recover()
+
+    assert driver.count_lost_keys() == 0
+    assert plan["chosen"]["loss"]["text"].startswith("none found")
+    [old_data] = driver.set_aside_directories("m1")
+    assert (old_data / "member/snap/db").read_bytes() == damaged
+
+
+def test_wal_is_preferred_to_a_snapshot_that_is_newer_than_the_database(make_driver: MakeDriver) -> None:
+    driver = make_driver()
+    old_database = fill_and_commit(driver, 30)
+    driver.fill(30)
+    driver.take_snapshot()
+    driver.fill(30)
+    revert_database_and_crash(driver, old_database)
+
+    plan, _ = driver.recover()
+
+    assert plan["chosen"]["way"] == "rebuild"
+    assert driver.count_lost_keys() == 0
+
+
+def test_last_write_of_three_torn_members_is_kept(make_driver: MakeDriver) -> None:
+    driver = make_driver(3)
+    fill_and_commit(driver, 30)
+    fill_and_commit(driver, 1)
+    driver.cluster.kill()
+    for name in ("m1", "m2", "m3"):
+        zero_newest_root_page(database_of(driver, name))
+
+    driver.recover()
+
+    assert driver.count_lost_keys() == 0
+
+
+def test_survivor_with_a_zeroed_database_is_chosen_over_one_that_lags(make_driver: MakeDriver) -> None:
+    driver = make_driver(3)
+    driver.fill(10)
+    driver.stop("m1")
+    driver.fill(10)
+    driver.cluster.kill()
+    zero_database(driver, "m2")
+    zero_database(driver, "m3")
+
+    plan, _ = driver.recover()
+
+    assert plan["chosen"]["target"] != "m1"
+    assert driver.count_lost_keys() == 0
+
+
+def test_stored_snapshot_and_wal_replace_a_zeroed_database(make_driver: MakeDriver) -> None:
+    driver = make_driver()
+    driver.fill(30)
+    restart_the_wal(driver)
+    driver.fill(30)
+    snapshot = driver.take_snapshot()
+    driver.fill(30)
+    driver.cluster.kill()
+    zero_database(driver)
+
+    plan, _ = driver.recover()
+
+    assert plan["chosen"]["way"] == "rebuild"
+    assert any(str(snapshot.id) in reason for reason in plan["chosen"]["reasons"])
+    assert driver.count_lost_keys() == 0
+
+
+def test_plan_counts_the_writes_that_it_cannot_replay_without_etcd(make_driver: MakeDriver) -> None:
+    driver = make_driver()
+    old_database = fill_and_commit(driver, 30)
+    driver.fill(45)
+    revert_database_and_crash(driver, old_database)
+    remove_etcd_program(driver)
+
+    chosen = json.loads(driver.plan().read_text())["chosen"]
+
+    assert chosen["loss"]["text"].startswith("up to 45 writes in the WAL of m1")
+    assert any("cannot find etcd" in reason for reason in chosen["reasons"])
+
+
+def test_snapshot_is_not_recommended_if_only_a_missing_program_prevents_the_replay(make_driver: MakeDriver) -> None:
+    driver = make_driver()
+    driver.fill(30)
+    driver.take_snapshot()
+    driver.fill(30)
+    driver.cluster.kill()
+    zero_database(driver)
+    remove_etcd_program(driver)
+
+    result = driver.cli("recover", "plan")
+
+    assert result.status != 0
+    assert "cannot find etcd" in result.err
+
+
+def test_recovery_changes_no_data_if_the_wal_is_damaged_after_planning(make_driver: MakeDriver) -> None:
+    driver = make_driver()
+    old_database = fill_and_commit(driver, 30)
+    driver.fill(45)
+    revert_database_and_crash(driver, old_database)
+    plan = driver.plan()
+    [wal] = driver.data_dir("m1").glob("member/wal/*.wal")
+    wal.write_bytes(wal.read_bytes().replace(b"value-60", b"VALUE-60"))
+
+    result = driver.cli("recover", "run", "--plan", plan, "--yes")
+
+    assert result.status != 0
+    assert "cannot recover the member's data up to revision 76" in result.err
+    assert driver.set_aside_directories("m1") == []
+
+
+def test_error_says_what_is_left_if_no_method_is_available(make_driver: MakeDriver) -> None:
+    driver = make_driver()
+    driver.fill(30)
+    restart_the_wal(driver)
+    driver.fill(5)
+    driver.cluster.kill()
+    zero_database(driver)
+    empty_the_store(driver)
+
+    result = driver.cli("restore", "--yes")
+    download = driver.cli("snapshot", "download", driver.data_dir("m1"), "--to", driver.directory / "partial.db")
+
+    assert result.status == NothingPossible.exit_status
+    assert "the database has no valid meta page" in result.err
+    assert f"keys list --from {driver.data_dir('m1')}" in result.err
+    assert "/var/backups" in result.err
+    assert download.status == SnapshotDamaged.exit_status
+
+
+@pytest.mark.parametrize("damage", ["torn", "zeroed"])
+def test_peers_are_found_in_a_damaged_data_directory(make_driver: MakeDriver, damage: str) -> None:
+    driver = make_driver(3)
+    fill_and_commit(driver, 5)
+    fill_and_commit(driver, 1)
+    driver.cluster.kill()
+    if damage == "torn":
+        zero_newest_root_page(database_of(driver))
+        shutil.rmtree(driver.data_dir("m1") / "member/wal")
+        (driver.data_dir("m1") / "member/wal").mkdir()
+    else:
+        zero_database(driver)
+
+    with closing(open_local(driver.directory / "nodes", cancellation=CancellationSwitch())) as nodes:
+        members = read_member_list(nodes.nodes[0].member_files(deadline=60))
+
+    assert {member.peer_urls[0] for member in members} == {m.settings.peer_url for m in driver.cluster.members}
