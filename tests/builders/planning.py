@@ -34,7 +34,13 @@ from etcd_dr.domain.stored_membership import RaftMembers, StoredMembers
 from etcd_dr.ports.context import Pause
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 from etcd_dr.workflows.journal.store import StoreJournal
-from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult, AssessPorts, CompareMembers, assess_cluster
+from etcd_dr.workflows.recovery.inspection.assess import (
+    AssessmentResult,
+    AssessPorts,
+    CompareMembers,
+    ReplayMembers,
+    assess_cluster,
+)
 from etcd_dr.workflows.recovery.inspection.past_recoveries import JournalSource
 from etcd_dr.workflows.recovery.planning.proposal import PlanAuthor
 from fakes.catalog import State, snapshot
@@ -123,6 +129,7 @@ class PlanningHarness(FakeEnvironment):
         """The installed versions of etcdutl. If None, the planner does not check them."""
         self.pause: Pause | None = None
         self.compare_members: CompareMembers | None = None
+        self.replay_members: ReplayMembers | None = None
         self._declarations: dict[str, UserDeclaration] = {}
         self._platform = "static-pod"
         self.new_nodes: list[str] = []
@@ -168,6 +175,7 @@ class PlanningHarness(FakeEnvironment):
             journals=[JournalSource(self.journal)],
             new_nodes=self.new_nodes,
             compare_members=self.compare_members,
+            replay_members=self.replay_members,
         )
 
     def observe(self, *, trust_unsigned: Sequence[str] = ()) -> AssessmentResult:

@@ -5,16 +5,24 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from datetime import timedelta
-from functools import partial
+from functools import cache, partial
 
 from builders.planning import CLUSTER_ID, LogLine, PlanningHarness
+from etcd_dr import boltdb
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
-from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.recovery.assessment import AssessmentInput, DataComparison, MemberAssessment
+from etcd_dr.domain.database import DatabaseStatus, KeyVersion
+from etcd_dr.domain.members.observation import ProbeResult
+from etcd_dr.domain.recovery.assessment import Assessment, AssessmentInput, DataComparison, MemberAssessment
 from etcd_dr.domain.recovery.execution.journal import JournalEntry
+from etcd_dr.domain.recovery.inspection.assessor import assess
 from etcd_dr.domain.recovery.inspection.record_differences import RecordDifference, RecordEvidence, judge_differences
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.wal_position import WalPosition
+from etcd_dr.domain.wal_replay.result import BaseState, WalReplay
+from etcd_dr.workflows.recovery.inspection.member_data import read_samples
+from etcd_dr.workflows.recovery.inspection.replay_members import ReplayedMembers
 from fakes.control_plane import FakeData
+from fakes.etcd_database import EtcdDatabase
 from model.truth import END_OF_TIME, ORIGINAL, OTHER_CLUSTER, Backup, Damage, Data, Machine, Process, World
 
 _OTHER_CLUSTER_ID = 0xABC
@@ -28,6 +36,7 @@ class ModelHarness(PlanningHarness):
     def __init__(self, world: World, *, lost: Collection[str] = (), journals: Sequence[Journal] = ()) -> None:
         super().__init__()
         self.compare_members = partial(_compare_databases, world)
+        self.replay_members = partial(_replay_members, world)
         self.set_members(*world.machines)
         for name, machine in world.machines.items():
             self.member(name).is_learner = machine.is_learner
@@ -94,6 +103,46 @@ class ModelHarness(PlanningHarness):
         if machine.log is not None:
             member.revision = member.raft_index = member.raft_applied_index = machine.log.revision
             member.hash_flaw = data_hash(name, machine)
+
+
+def _replay_members(world: World, inputs: AssessmentInput, assessment: Assessment) -> AssessmentInput:
+    """Stand in for `MemberReplayer`, which needs files. The Talos harness has files, and uses the real one."""
+    replays = {m.node: ProbeResult(_replay(world.machines[m.node], m)) for m in assessment.members_to_replay}
+    result = ReplayedMembers(replays, {}, DataComparison())
+    assessment = assess(result.apply(inputs))
+    readable = (m.node for m in assessment.members if m.revision is not None and m.has_data)
+    readers = {node: partial(_read_records, world.machines[node].database) for node in readable}
+    result = replace(result, samples=read_samples(readers, result.apply(inputs), assessment))
+    assessment = assess(result.apply(inputs))
+    if members := [assessment.member(name) for name in assessment.uncompared_members]:
+        result = replace(result, comparison=_compare_databases(world, inputs, members))
+    return result.apply(inputs)
+
+
+def _replay(machine: Machine, member: MemberAssessment) -> WalReplay:
+    revision = machine.database.revision
+    peek = member.data.peek
+    status = replace(
+        _empty_status(),
+        revision=revision,
+        consistent_index=revision,
+        term=peek.term if peek else 1,
+        members=peek.members if peek else (),
+        raft=peek.raft if peek else None,
+    )
+    wal = WalPosition(revision, 1, revision, problem="checksum mismatch" if machine.damage is Damage.WAL else "")
+    base = BaseState.EMPTY if machine.damage is Damage.DATABASE else BaseState.DATABASE
+    return WalReplay(wal, status, applied_term=1, base=base, added_revisions=revision - (peek.revision if peek else 1))
+
+
+@cache
+def _empty_status() -> DatabaseStatus:
+    return boltdb.examine(EtcdDatabase().to_bytes()).status
+
+
+def _read_records(data: Data, revisions: Collection[int]) -> dict[bytes, bytes]:
+    found = (min(revision, data.revision) for revision in revisions)
+    return dict(_fake_data(data).record(revision) for revision in found if revision > 1)
 
 
 def _compare_databases(world: World, _: AssessmentInput, members: Sequence[MemberAssessment]) -> DataComparison:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import tempfile
 from base64 import b64encode
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from functools import cache, partial
+from pathlib import Path
 
 import yaml
 
@@ -15,7 +17,7 @@ from builders.planning import LogLine
 from builders.planning_result import PlanningResult
 from etcd_dr.adapters.kubernetes.encryption import read_keys
 from etcd_dr.adapters.local_files import AtomicFileSink
-from etcd_dr.adapters.scratch import MemoryScratch
+from etcd_dr.adapters.scratch import LocalScratchDirectories, MemoryScratch
 from etcd_dr.adapters.talos.machine_configs import MachineConfigs
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.recovery.assessment import UserDeclaration
@@ -35,6 +37,7 @@ from etcd_dr.workflows.talos.node_steps import ReadOnlyTalosControlPlane
 from fakes.clock import START_TIME, FakeClock
 from fakes.encrypted_values import encrypt_value
 from fakes.etcd_database import EtcdDatabase
+from fakes.log_replayer import FakeLogReplayer
 from fakes.member_log import MemberLogFile, put
 from fakes.node_keys import NodeAuthority
 from fakes.talos import FakeFleet, FakeTalosConnector, FakeTalosNode, make_talos_observer
@@ -144,6 +147,8 @@ def talos_toolset(environment: FakeEnvironment, fleet: FakeFleet) -> FakeToolset
         connector=FakeTalosConnector(fleet),
         fleet=fleet,
         scratch=MemoryScratch(limit_bytes=1 << 28),
+        directories=LocalScratchDirectories(Path(tempfile.gettempdir())),
+        replayer=FakeLogReplayer(),
         files=AtomicFileSink(),
         control_plane_files=ControlPlaneFileRequest([MachineConfigs(fleet)]),
         key_files=KeyFiles(read_keys, None),

@@ -103,8 +103,9 @@ class Machine:
 
     @property
     def database(self) -> Data | None:
-        if self.log is None or self.damage is Damage.DATABASE:
-            return None
+        """The data that a rebuild gets from the member. Every WAL of the model starts with the first write."""
+        if self.log is None or self.damage is not Damage.WAL:
+            return self.log
         return self.log._replace(revision=self.log.revision - self.unflushed)
 
     @property

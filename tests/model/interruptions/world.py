@@ -201,11 +201,13 @@ class World:
         return log
 
     def write(self, log: Log, revisions: int, entry: tuple[bytes, bytes] | None = None) -> Write:
-        """Acknowledge writes. Only the last one is stored, as if the others had changed the same key."""
+        """Acknowledge writes. Only the last one is stored, as if a compaction had removed the others."""
         assert log in self.serving
         assert not log.alarms
         key, value = entry or (b"/acknowledged/%d" % next(self._write_numbers), b"value")
         database = log.database.copy(revision=log.database.revision + revisions - 1)
+        if revisions > 1:
+            database.compact(database.revision)
         write = Write(key, log.cluster_id, database.put(key, value), revisions)
         self.commit(replace(log, database=database))
         self.truth.writes.append(write)

@@ -480,16 +480,21 @@ class Assessment:
 
     @property
     def members_to_replay(self) -> tuple[MemberAssessment, ...]:
-        """The stopped members whose files may have the only copy of some writes."""
+        """The stopped members whose files may have the only copy of some writes.
+
+        If the other members can serve, these are the members with an unreadable database. Only their data shows whether
+        they share the history of the others.
+        """
         has_all_writes = self.regression is None and (self.has_quorum or not self.foreign_members)
-        if self.quorum in (QuorumStatus.HELD, QuorumStatus.MAY_RETURN) and has_all_writes:
-            return ()
-        stopped = ((member, member.data) for member in self.members if not member.is_live)
-        return tuple(
-            member
-            for member, data in stopped
-            if data is not None and not (data.is_empty or data.is_unused or data.has_deleted_open_files)
-        )
+        can_serve = self.quorum in (QuorumStatus.HELD, QuorumStatus.MAY_RETURN) and has_all_writes
+        members = []
+        for member in self.members:
+            data = member.data
+            if member.is_live or data is None or data.is_empty or data.is_unused or data.has_deleted_open_files:
+                continue
+            if not can_serve or (member.verdict is MemberVerdict.DAMAGED and member.revision is None):
+                members.append(member)
+        return tuple(members)
 
     def peer_logs(self, member: MemberAssessment) -> dict[int, WalPosition]:
         """Return the WAL positions of the other members that share the member's Raft log, by member ID."""

@@ -27,13 +27,15 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
 )
 from etcd_dr.domain.recovery.inspection.assessor import assess
+from etcd_dr.domain.recovery.inspection.shared_history import plan_record_reads
 from etcd_dr.domain.recovery.record_samples import RecordSample
 from etcd_dr.domain.wal_replay.result import WalReplay
 from etcd_dr.errors import Cancelled, EtcdDrError, Failure, NodeError
+from etcd_dr.ports.control_plane import ComparableNode
 from etcd_dr.ports.files import ScratchDirectories
 from etcd_dr.workflows.reconnect import repeat_if_dropped
 from etcd_dr.workflows.recovery.inspection.compare_members import MemberComparer
-from etcd_dr.workflows.recovery.inspection.member_data import read_samples
+from etcd_dr.workflows.recovery.inspection.member_data import ReadRecords, read_samples
 from etcd_dr.workflows.wal_replay.member_state import (
     MemberState,
     OtherEvidence,
@@ -96,17 +98,31 @@ class MemberReplayer:
             result = ReplayedMembers(replays, {}, DataComparison())
 
             assessment = assess(result.apply(inputs))
-            for member in _members_to_compare(assessment):
-                if member.node and member.node not in copies:
-                    with suppress(EtcdDrError):  # The comparison tries again, and reports the error.
-                        copies[member.node] = self.comparer.copy_database(member, inputs, stack)
-            readers = {node: partial(_read_records, path) for node, path in copies.items()}
+            readers = self._open_readers(result.apply(inputs), assessment, copies, stack)
             result = replace(result, samples=read_samples(readers, result.apply(inputs), assessment))
 
             inputs = result.apply(inputs)
             if members := _members_to_compare(assess(inputs)):
                 result = replace(result, comparison=self.comparer.compare(inputs, members, copies=copies))
             return result
+
+    def _open_readers(
+        self, inputs: AssessmentInput, assessment: Assessment, copies: dict[str, Path], stack: ExitStack
+    ) -> dict[str, ReadRecords]:
+        """Return access to the records of each member to sample. Any further database is added to `copies`."""
+        readers: dict[str, ReadRecords] = {}
+        sampled_nodes = plan_record_reads(inputs, assessment) if copies else {}
+        compared = _members_to_compare(assessment)
+        for member in assessment.members:
+            if member.node in copies or member.report is None:
+                continue
+            with suppress(EtcdDrError):  # The history then counts as unknown, and the comparison reports the error.
+                node = self.comparer.node_of(member)
+                if isinstance(node, ComparableNode) and member not in compared:
+                    readers[member.node] = partial(node.read_records, deadline=WAL_TIMEOUT_SECONDS)
+                elif member in compared or member.node in sampled_nodes:
+                    copies[member.node] = self.comparer.copy_database(member, inputs, stack)
+        return readers | {node: partial(_read_records, path) for node, path in copies.items()}
 
     def _build_state(
         self, member: MemberAssessment, inputs: AssessmentInput, assessment: Assessment, stack: ExitStack
@@ -127,7 +143,7 @@ class MemberReplayer:
             None if size_bytes is None else lambda path: repeat_if_dropped(partial(copy_database, path)),
             version=member.version,
         )
-        archive = comparer.archive
+        archive = None if assessment.has_quorum else comparer.archive
         evidence = OtherEvidence(
             peers=assessment.peer_logs(member),
             snapshots=stored_bases(inputs.snapshots, archive, decoder=comparer.decoder) if archive is not None else (),
