@@ -186,10 +186,65 @@ def test_snapshot_is_not_recommended_if_only_a_missing_program_prevents_the_repl
     zero_database(driver)
     remove_etcd_program(driver)
 
-    result = driver.cli("recover", "plan")
+    plan = driver.cli("recover", "plan")
+    restore = driver.cli("restore", "--yes")
 
-    assert result.status != 0
+    assert (plan.status, restore.status) == (NothingPossible.exit_status, NothingPossible.exit_status)
+    assert "cannot find etcd" in plan.err
+    assert "--allow-data-loss" in restore.err
+
+
+def test_missing_program_is_named_if_there_is_no_snapshot(make_driver: MakeDriver) -> None:
+    driver = make_driver()
+    driver.fill(30)
+    driver.cluster.kill()
+    zero_database(driver)
+    remove_etcd_program(driver)
+
+    result = driver.cli("restore", "--yes")
+
     assert "cannot find etcd" in result.err
+    assert "Look for a backup" not in result.err
+
+
+def test_intact_survivor_is_recommended_if_the_unreplayed_members_have_no_later_write(make_driver: MakeDriver) -> None:
+    driver = make_driver(3)
+    fill_and_commit(driver, 30)
+    driver.cluster.kill()
+    zero_database(driver, "m1")
+    zero_database(driver, "m2")
+    remove_etcd_program(driver)
+
+    assert json.loads(driver.plan().read_text())["chosen"]["target"] == "m3"
+
+
+def test_outdated_database_is_detected_before_etcd_has_crashed(make_driver: MakeDriver) -> None:
+    driver = make_driver()
+    old_database = fill_and_commit(driver, 30)
+    driver.fill(45)
+    driver.cluster.kill()
+    database_of(driver).write_bytes(old_database)
+
+    plan, _ = driver.recover()
+
+    assert plan["chosen"]["way"] == "rebuild"
+    assert driver.count_lost_keys() == 0
+
+
+def test_conversion_writes_no_file_if_it_could_have_more_writes(make_driver: MakeDriver) -> None:
+    driver = make_driver()
+    old_database = fill_and_commit(driver, 30)
+    driver.fill(45)
+    revert_database_and_crash(driver, old_database)
+    destination = driver.directory / "recovered.db"
+
+    complete = driver.cli("snapshot", "download", driver.data_dir("m1"), "--to", driver.directory / "complete.db")
+    remove_etcd_program(driver)
+    partial = driver.cli("snapshot", "download", driver.data_dir("m1"), "--to", destination)
+
+    assert "--bump-revision" in complete.out
+    assert "lacks up to 45 writes" in partial.err
+    assert not destination.exists()
 
 
 def test_recovery_changes_no_data_if_the_wal_is_damaged_after_planning(make_driver: MakeDriver) -> None:
@@ -222,7 +277,7 @@ def test_error_says_what_is_left_if_no_method_is_available(make_driver: MakeDriv
 
     assert result.status == NothingPossible.exit_status
     assert "the database has no valid meta page" in result.err
-    assert f"keys list --from {driver.data_dir('m1')}" in result.err
+    assert f"keys list --all --from {driver.data_dir('m1')}" in result.err
     assert "/var/backups" in result.err
     assert download.status == SnapshotDamaged.exit_status
 

@@ -125,7 +125,7 @@ def _newest_meta(read_at: ReadAt) -> Meta:
     meta = read_meta(memoryview(head), data_size=len(head), findings=findings)
     if meta is None:
         reason = findings.listed[0] if findings.listed else None
-        raise PeekFailed(f"no valid meta page: {reason.detail}" if reason else "no valid meta page")
+        raise PeekFailed(reason.detail if reason else "no valid meta page")
     return meta
 
 

@@ -25,7 +25,7 @@ from etcd_dr.adapters.programs import ProgramResult, Write
 from etcd_dr.boltdb.peek import EmptyDatabase, peek, records_up_to
 from etcd_dr.boltdb.single_pages import PeekFailed, ReadAt
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH, DatabasePeek
-from etcd_dr.domain.health.faults import describe_data_damage, is_bare_mount_point
+from etcd_dr.domain.health.faults import describe_data_damage, describe_outdated_database, is_bare_mount_point
 from etcd_dr.domain.nodes.disk_space import format_filesystem_id
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig, MissingDisk
 from etcd_dr.domain.nodes.report import DiskSpace, NodeReport, PathStatus
@@ -93,6 +93,9 @@ if there "$d"; then
 fi
 stat -c 'path=%F|%u|%g|%a|%s|%n' -- "$d" "$d/member" "$d/member/snap" "$w" "$d/member/snap/db" 2>/dev/null || true
 if there "$d/member/snap/db"; then printf 'database=%s\\n' "$(stat -c %s -- "$d/member/snap/db")"; fi
+for file in "$d"/member/snap/*.snap "$d"/member/snap/*.snap.db; do
+  if [ -s "$file" ]; then printf 'snap=%s\\n' "${file##*/}"; fi
+done
 last=
 for file in "$w"/*.wal; do if [ -f "$file" ]; then last=$file; fi; done
 if [ -n "$last" ] && [ -f "$d/member/snap/db" ] && [ "$(stat -c %s -- "$last")" -gt 64000000 ] &&
@@ -273,6 +276,13 @@ class DataDirectory:
                 if not is_running:
                     unreadable.append(f"cannot read the database: {problem}")
 
+        raft_snapshots = [value for name, value in lines if name == "snap"]
+        if (
+            has_wal
+            and database_peek is not None
+            and (problem := describe_outdated_database(database_peek, raft_snapshots))
+        ):
+            unreadable.append(problem)
         damage = describe_data_damage(has_wal=has_wal, has_database=size is not None, unreadable=unreadable)
         modification_times = [int(value) for name, value in lines if name == "written" and value.isdigit()]
         # Some file systems and `stat` implementations do not report a creation time.

@@ -133,7 +133,7 @@ def restore(invocation: Invocation, options: RestoreOptions) -> int:
         )
     choice = parse_plan_choice(options.plan_flags(), now=datetime.now(UTC))
     is_interactive = not options.yes and invocation.stdin.isatty()
-    if options.dry_run or not is_interactive or choice.options.selector is not None or options.allow_data_loss:
+    if choice.options.selector is not None or options.allow_data_loss:
         invocation.target(queries_members=False).require_store()
     if not options.dry_run and not options.yes and not is_interactive:
         raise UsageError(

@@ -10,8 +10,10 @@ import ipaddress
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.findings import FindingCode
 from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.members.member_records import SNAPSHOT_NAME
 from etcd_dr.domain.members.urls import same_host_port, url_host_port
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.hints import ShellCommand, fill_hint, hint
@@ -233,6 +235,19 @@ def describe_data_damage(*, has_wal: bool, has_database: bool, unreadable: Seque
             "the WAL exists but the database is missing" if has_wal else "the database exists but the WAL is missing"
         )
     return "; ".join(damage)
+
+
+def describe_outdated_database(database: DatabasePeek, file_names: Sequence[str]) -> str:
+    """Return a description if the database is older than the last Raft snapshot, or else an empty string.
+
+    etcd then panics, unless the leader has sent it the database of that snapshot (storage/backend.go,
+    RecoverSnapshotBackend). `file_names` are the `.snap` and `.snap.db` files, listed before the database was read.
+    """
+    index = max((int(match[2], 16) for match in map(SNAPSHOT_NAME.fullmatch, file_names) if match), default=0)
+    applied_index = database.consistent_index
+    if not applied_index or applied_index >= index or f"{index:016x}.snap.db" in file_names:
+        return ""
+    return f"the database (index {applied_index}) is older than the last Raft snapshot (index {index})"
 
 
 def has_only_wal(data: DataState | None) -> bool:

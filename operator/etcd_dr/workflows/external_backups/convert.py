@@ -12,9 +12,10 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.external_backups.file_kind import FileFormat
 from etcd_dr.domain.snapshots.stream import TRAILER_BYTES
 from etcd_dr.domain.snapshots.verification import drill_disk_space_bytes
+from etcd_dr.domain.text import format_count
 from etcd_dr.domain.wal_replay.result import WalReplay
-from etcd_dr.errors import SnapshotDamaged, UsageError
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.errors import SnapshotDamaged, ToolFailed, ToolMissing, UsageError
+from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import FileSink, PartialFile, atomic_file
 from etcd_dr.ports.programs import Restorer
@@ -42,7 +43,10 @@ class ConversionRequest:
 
 @dataclass(frozen=True, slots=True)
 class ConvertedBackup:
-    """`status` and `version` describe the data before any revision bump. `replay` is set for a member's data."""
+    """`status` describes the data before any revision bump. `replay` is set for a member's data.
+
+    `version` is that of the restore tool to use, or None if any recent one will do.
+    """
 
     file: FetchedDatabase
     status: DatabaseStatus
@@ -62,6 +66,7 @@ def convert_backup(
         atomic_file(files, request.destination, overwrite=request.overwrite) as part,
         open_backup(request.source, name=name, wal_dir=request.wal_dir, dependencies=dependencies) as backup,
     ):
+        _reject_avoidable_loss(backup.replay, name)
         plain = backup.plain
         status = (backup.replay.status if backup.replay is not None else None) or _verify(plain, name, context)
         version = _server_version(status)
@@ -72,7 +77,7 @@ def convert_backup(
             written_bytes, digest = write_snapshot_file(plain.path, part, size_bytes=size_bytes, context=context)
             file = FetchedDatabase(request.destination, written_bytes, digest, status.current_revision)
         raise_if_changed(member, name)
-    return ConvertedBackup(file, status, version, backup.replay)
+    return ConvertedBackup(file, status, _restore_tool_version(version, dependencies), backup.replay)
 
 
 def _reject_source_as_destination(request: ConversionRequest, member: LocalMember | None) -> None:
@@ -83,6 +88,20 @@ def _reject_source_as_destination(request: ConversionRequest, member: LocalMembe
             "the destination would replace or modify the original files",
             subject=str(request.destination),
             next_step="Specify a new file outside the member's directories.",
+        )
+
+
+def _reject_avoidable_loss(replay: WalReplay | None, name: str) -> None:
+    if replay is not None and replay.can_be_retried and replay.remaining_writes:
+        raise ToolFailed(
+            f"the database lacks up to {format_count(replay.remaining_writes, 'write')} from the WAL, and "
+            f"{problem_summary(replay.obstacle)}",
+            subject=name,
+            next_step=hint(
+                problem_advice(replay.obstacle),
+                "No file was written. To do without these writes, copy member/snap/db to another directory, and specify "
+                "the copy.",
+            ),
         )
 
 
@@ -108,6 +127,14 @@ def _server_version(status: DatabaseStatus) -> EtcdVersion | None:
     """Return the cluster's version. A new cluster records the placeholder 3.0 until its members have agreed."""
     versions = (EtcdVersion.parse(text or "") for text in (status.storage_version, status.cluster_version))
     return next((version for version in versions if version and (version.major, version.minor) != (3, 0)), None)
+
+
+def _restore_tool_version(server: EtcdVersion | None, dependencies: ConversionDependencies) -> EtcdVersion | None:
+    """A database records only the minor version, which does not tell whether the tool can bump the revision."""
+    try:
+        return dependencies.restorer.version_for(server)
+    except ToolMissing:
+        return server if server is not None and not server.has_etcdutl else None
 
 
 def _write_bumped(

@@ -104,6 +104,12 @@ def choose_method(
 ) -> Selection | None:
     """Return the selection, or None if the user chooses to do nothing."""
     selection = Selection(session, overview, request.choice, overview.restore)
+    if (
+        session.stores is None
+        and not request.is_interactive
+        and rules.recommended_candidate(overview.alternatives) is None
+    ):
+        _raise_if_restore_is_blocked(selection, request)
     if request.is_dry_run:
         return _choose_for_dry_run(selection, request, dialog)
     if request.yes:
@@ -191,6 +197,7 @@ def _with_method(selection: Selection, method: Candidate) -> Selection:
 def _raise_if_restore_is_blocked(selection: Selection, request: RestoreRequest) -> None:
     overview = selection.overview
     if not overview.restore.is_possible:
+        rules.raise_if_only_source_is_blocked(overview.assessment, overview.candidates)
         _require_store(selection)
     rules.raise_if_restore_is_blocked(
         overview.assessment, overview.restore, selection.choice.options, command=request.command

@@ -85,7 +85,10 @@ def describe_replay(replay: WalReplay) -> Iterator[str]:
         writes = format_count(replay.remaining_writes, "write")
         yield f"the result lacks up to {writes} from the WAL: {replay.obstacle}"
     if replay.wal.problem:
-        yield f"the number of missing writes is unknown, because the WAL is damaged or incomplete: {replay.wal.problem}"
+        yield hint(
+            f"the number of missing writes is unknown, because the WAL is damaged or incomplete: {replay.wal.problem}",
+            "" if replay.wal.last_index else "If etcd ran with --wal-dir, set ETCD_WAL_DIR to that directory.",
+        )
 
 
 def _build(
@@ -121,7 +124,9 @@ def _without_replay(database: Path | None, log: MemberLog, *, obstacle: str, con
         examination = boltdb.examine(database, live_keys=False, workers=1, stop=context.raise_if_cancelled)
         if examination.is_intact and (status := examination.status) is not None:
             wal = log.position(applied_index=status.consistent_index or 0)
-            return NewestDatabase(WalReplay(wal, status, obstacle=obstacle), database)
+            return NewestDatabase(WalReplay(wal, status, obstacle=obstacle, can_be_retried=True), database)
         problems = (f"{error.location}: {error.detail}" for error in examination.errors)
         damage = f"the database is damaged: {next(problems, 'it cannot be read completely')}"
-    return NewestDatabase(WalReplay(log.position(applied_index=0), damage=damage, obstacle=obstacle))
+    return NewestDatabase(
+        WalReplay(log.position(applied_index=0), damage=damage, obstacle=obstacle, can_be_retried=True)
+    )

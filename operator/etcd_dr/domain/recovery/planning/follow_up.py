@@ -137,9 +137,10 @@ def follow_up_tasks(
     if not is_store_available and any(isinstance(step, AcceptClusterId) for step in plan):
         tasks.append(
             hint(
-                "If new snapshots are rejected because the cluster ID has changed, accept the new ID:",
+                "This plan was created without a store. If the cluster has no backups, set them up. See `etcd-dr docs "
+                "schedule-backups`.",
+                "If it has a store, and new snapshots are rejected because the cluster ID has changed, accept the new ID:",
                 ShellCommand(f"etcd-dr snapshot save --cluster {cluster} --accept-new-cluster-id"),
-                "The store was unavailable when this plan was created, so the new cluster ID may not be registered.",
             )
         )
     if any(m.cause is Cause.NO_SPACE for m in assessment.members):

@@ -10,7 +10,13 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from etcd_dr.domain.nodes.advice import load_advice
-from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, UserDeclaration
+from etcd_dr.domain.recovery.assessment import (
+    Assessment,
+    MemberAssessment,
+    MemberVerdict,
+    QuorumStatus,
+    UserDeclaration,
+)
 from etcd_dr.domain.recovery.candidate import (
     DEFAULT_OPTIONS,
     SWITCH_FIELDS,
@@ -22,6 +28,7 @@ from etcd_dr.domain.recovery.candidate import (
 from etcd_dr.domain.recovery.planning.method_order import is_serving_without_data_loss
 from etcd_dr.domain.recovery.planning.old_members import describe_unstoppable_members
 from etcd_dr.domain.recovery.planning.planner import build_no_method_error
+from etcd_dr.domain.recovery.planning.source_choice import replay_problem
 from etcd_dr.domain.snapshots.selection import AtTime, Selector, parse_selector, parse_time_selector
 from etcd_dr.errors import NodeUnreachable, NothingPossible
 from etcd_dr.hints import ShellCommand, format_flags, hint, problem_advice, problem_summary
@@ -118,6 +125,15 @@ def raise_if_no_recovery_is_needed(
     recommended = recommended_candidate(candidates)
     if recommended is not None and recommended.method is RecoveryMethod.NOTHING and not options.allow_data_loss:
         raise _has_quorum_error(assessment, "the cluster has quorum and needs no recovery", command)
+
+
+def raise_if_only_source_is_blocked(assessment: Assessment, candidates: Sequence[Candidate]) -> None:
+    """If there is no snapshot but a member may have the data, report what prevents the rebuild."""
+    rebuilds = [candidate for candidate in candidates if candidate.method is RecoveryMethod.REBUILD]
+    has_source = any(rebuild.target for rebuild in rebuilds) or any(map(replay_problem, assessment.members))
+    is_blocked = not restore_candidate(candidates).target and not any(rebuild.is_possible for rebuild in rebuilds)
+    if assessment.quorum is QuorumStatus.LOST_FOR_GOOD and has_source and is_blocked:
+        raise build_no_method_error(rebuilds, assessment, is_requested=True)
 
 
 def raise_if_restore_is_blocked(

@@ -366,6 +366,7 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
     preconditions = (
         old_cluster_preconditions
         + choice.preconditions
+        + _confirm_unreplayed_members(survivors, options)
         + _check_preconditions(situation, compatibility, source_bytes=size_bytes)
     )
     selector_flags = format_restore_point_flags(options.selector, str(snapshot.id), restore_point)
@@ -419,6 +420,16 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
         ),
         effects=rules.describe_effects(situation),
     )
+
+
+def _confirm_unreplayed_members(survivors: SurvivorChoice, options: PlanOptions) -> Preconditions:
+    """Require consent if only a problem on this machine keeps a member's newer data from being used."""
+    for member in survivors.unreadable_members:
+        if (problem := replay_problem(member)) and not options.allow_data_loss:
+            return Preconditions.require_flags(
+                "--allow-data-loss", f"{member.name} may have newer data than the snapshot, but {problem}"
+            )
+    return NO_PRECONDITIONS
 
 
 def _restore_loss(situation: RecoverySituation, choice: SnapshotChoice, snapshot: Snapshot, later: LaterWrites) -> Loss:

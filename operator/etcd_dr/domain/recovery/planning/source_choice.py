@@ -467,7 +467,9 @@ class SurvivorChoice:
 
 def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorChoice:
     survivors = [m for m in assessment.members if _is_usable_source(m)]
-    unreadable = tuple(m for m in assessment.members if m not in survivors and _has_unreadable_data(m))
+    newest_index = max((m.applied_index or 0 for m in survivors), default=0)
+    others = (m for m in assessment.members if m not in survivors and _may_have_writes_after(m, newest_index))
+    unreadable = tuple(filter(_has_unreadable_data, others))
     advice = tuple(_unreadable_data_advice(assessment, member) for member in unreadable)
     if not survivors:
         reason = "no member with usable data was found"
@@ -533,6 +535,11 @@ def _unreadable_data_advice(assessment: Assessment, member: MemberAssessment) ->
     return AssessmentRules.for_platform(assessment.platform).unreadable_data_hint(member)
 
 
+def _may_have_writes_after(member: MemberAssessment, index: int) -> bool:
+    wal = member.readable_wal
+    return wal is None or bool(wal.problem) or not index or wal.writes_after(index) > 0
+
+
 def _has_unreadable_data(member: MemberAssessment) -> bool:
     data = member.data
     if member.verdict is MemberVerdict.DOWN or (member.verdict is MemberVerdict.DAMAGED and replay_problem(member)):
@@ -549,15 +556,16 @@ def _is_usable_source(member: MemberAssessment) -> bool:
     return member.verdict is not MemberVerdict.LEARNER or version is None or version.learner_serves_snapshots
 
 
-def _survivor_sort_key(member: MemberAssessment, *, has_applied_index: bool) -> tuple[bool, int, int, int, bool, str]:
+def _survivor_sort_key(member: MemberAssessment, *, has_applied_index: bool) -> tuple[bool, int, int, int, int, str]:
     """Return a sort key that puts the member with the newest data first.
 
     If two members have equally recent data, a responding member is preferred, because it can stream a snapshot that
-    includes a checksum.
+    includes a checksum. A damaged member comes last.
     """
     index = (member.applied_index or 0) if has_applied_index else 0
     term = (member.raft_term or 0) if has_applied_index else 0
-    return (member.is_disputed, -index, -term, -(member.revision or 0), not member.verdict.is_reachable, member.name)
+    condition = (not member.verdict.is_reachable) + (member.verdict is MemberVerdict.DAMAGED)
+    return (member.is_disputed, -index, -term, -(member.revision or 0), condition, member.name)
 
 
 def _format_raft_position(member: MemberAssessment) -> str:

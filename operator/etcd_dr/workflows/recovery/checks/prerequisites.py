@@ -16,7 +16,7 @@ from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, Mem
 from etcd_dr.domain.recovery.candidate import DECRYPTABLE_SNAPSHOT, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.losses import explain_unknown_age
 from etcd_dr.domain.recovery.inspection.new_machines import pair_machines
-from etcd_dr.domain.recovery.planning.source_choice import is_foreign
+from etcd_dr.domain.recovery.planning.source_choice import is_foreign, replay_problem
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.readiness.ownership import identify_running_cluster
@@ -43,6 +43,10 @@ def check_prerequisites(selection: Selection, request: RestoreRequest, checks: C
         checks.add(warning_check("nodes", str(session.node_error), session.node_error.next_step))
     elif assessment.server is None:
         checks.add(*_check_node_access(selection), _check_etcd_api(assessment))
+    if request.is_dry_run and not assessment.has_quorum:  # Otherwise, the plan shows these warnings.
+        checks.add(
+            *(warning_check("member data", problem) for problem in map(replay_problem, assessment.members) if problem)
+        )
     if method.method in (RecoveryMethod.RESTORE, RecoveryMethod.REBUILD) and assessment.server is None:
         _check_tools(selection, checks)
         session.platform_checks.check_credentials(checks)

@@ -522,7 +522,8 @@ class _RecoveryRun:
     def _lock_warnings(self) -> Iterator[str]:
         if self.lock is None:
             yield "This recovery ran without the store, so the cluster was not locked against concurrent recoveries."
-            if any(isinstance(step, steps.AcceptClusterId) for step in self.execution.plan.steps):
+            registers_id = any(isinstance(step, steps.AcceptClusterId) for step in self.execution.plan.steps)
+            if registers_id and self.execution.ports.has_store:
                 yield (
                     hint(
                         "The store has no record of the new cluster ID and no snapshot of the new cluster. When the "
