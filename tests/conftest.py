@@ -21,6 +21,7 @@ pytest_plugins = [
     "builders.fixtures",
     "cpu_time",
     "excluded_modules",
+    "power_cuts.summary",
     "skips",
     "suite_selection",
     "yaml_cache",

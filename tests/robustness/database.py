@@ -9,6 +9,7 @@ import struct
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from robustness.ledger import PREFIX, Data
 
@@ -35,12 +36,12 @@ def read_used_part(path: Path) -> bytes:
 def read_database(content: bytes) -> Contents | None:
     """Return the current keys and the revision, or None if any bucket is unreadable."""
     try:
-        buckets = _read_buckets(content)
+        buckets = read_buckets(content)
         data = {}
         revision = 1
         for record_key, record in buckets[b"key"]:
             revision = int.from_bytes(record_key[:8])
-            fields = dict(_protobuf_fields(record))
+            fields = dict(protobuf_fields(record))
             if record_key[17:] == b"t":
                 data.pop(fields[1], None)
             elif fields.get(1, b"").startswith(PREFIX):  # A revision bump leaves a record without a key.
@@ -53,7 +54,7 @@ def read_database(content: bytes) -> Contents | None:
 def read_compaction(content: bytes) -> bytes | None:
     """Return the encoded revision of the last compaction, or None if there was none or the file is unreadable."""
     try:
-        return dict(_read_buckets(content)[b"meta"]).get(b"scheduledCompactRev")
+        return dict(read_buckets(content)[b"meta"]).get(b"scheduledCompactRev")
     except (ValueError, LookupError, struct.error, RecursionError):
         return None
 
@@ -73,7 +74,8 @@ def _read_meta(content: bytes) -> tuple[int, int, int]:
     return page_size, root, pages
 
 
-def _read_buckets(content: bytes) -> dict[bytes, list[tuple[bytes, bytes]]]:
+def read_buckets(content: bytes) -> dict[bytes, list[tuple[bytes, bytes]]]:
+    """Return the records of each bucket in the newest transaction."""
     page_size, root, pages = _read_meta(content)
     if len(content) < pages * page_size:
         raise ValueError("truncated file")
@@ -97,8 +99,8 @@ def _read_buckets(content: bytes) -> dict[bytes, list[tuple[bytes, bytes]]]:
     return buckets
 
 
-def _protobuf_fields(message: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the length-delimited fields of a message whose other fields are varints."""
+def protobuf_fields(message: bytes) -> Iterator[tuple[int, Any]]:
+    """Yield the numbers and values of a message's fields, which must be length-delimited or varints."""
     position = 0
     while position < len(message):
         tag = message[position]
@@ -112,3 +114,5 @@ def _protobuf_fields(message: bytes) -> Iterator[tuple[int, bytes]]:
         if tag & 7 == 2:
             yield tag >> 3, message[position : position + number]
             position += number
+        else:
+            yield tag >> 3, number

@@ -1,0 +1,154 @@
+"""Sends random requests, one at a time, and records the state of the cluster after each acknowledgment."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, replace
+from random import Random
+from typing import Any
+
+from etcd_dr.errors import EtcdError
+from power_cuts.states import KeyValue, State, read_served_state
+from real.peers.local_cluster import EtcdGateway, is_transient_error, revision_of, to_base64
+from real.snapshot_harness import compact_with_retries
+
+_KEYS = [b"/data/%d/%d" % (group, number) for group in range(8) for number in range(10)]
+_VALUE_SIZES = (0, 8, 40, 40, 200, 200, 700, 700, 5000, 13_000)
+_LEASE_SECONDS = 86_400
+_PADDING_BYTES = 1_400_000
+
+
+@dataclass(frozen=True)
+class Acknowledgment:
+    """`index` is the Raft index of the request, or 0 if it predates a restore."""
+
+    state: State
+    index: int
+    is_write: bool
+
+
+class Load:
+    """`record` starts with the empty cluster. The expected states are calculated, and not read from etcd."""
+
+    def __init__(self, random: Random) -> None:
+        self.record = [Acknowledgment(State(), 0, is_write=False)]
+        self._random = random
+        self._compacted_revision = 0
+
+    @property
+    def state(self) -> State:
+        return self.record[-1].state
+
+    def forget_indexes(self) -> None:
+        self.record = [replace(acknowledgment, index=0) for acknowledgment in self.record]
+
+    def send_any(self, gateway: EtcdGateway) -> None:
+        weights = {
+            self.put: 30,
+            self._update: 25,
+            self._fail_update: 10,
+            self._write_several: 8,
+            self._delete: 8,
+            self._delete_group: 1,
+            self._grant: 6,
+            self._revoke: 4,
+            self._compact: 2,
+        }
+        [send] = self._random.choices(list(weights), list(weights.values()))
+        send(gateway)
+
+    def put(self, gateway: EtcdGateway) -> None:
+        key = self._random.choice(_KEYS)
+        value = self._new_value()
+        lease = self._random.choice([0, 0, 0, *sorted(self.state.leases)[:2]])
+        self._send(gateway, "/v3/kv/put", _put(key, value, lease), self._after({key: value}, lease=lease))
+
+    def pad_wal(self, gateway: EtcdGateway) -> None:
+        """Send a large transaction that fails, so that the WAL grows but the database does not."""
+        request = _conditional(_KEYS[0], self.state.revision + 1, {_KEYS[0]: self._random.randbytes(_PADDING_BYTES)})
+        self._send(gateway, "/v3/kv/txn", request, self.state)
+
+    def _update(self, gateway: EtcdGateway) -> None:
+        """Create or update a key as kube-apiserver does."""
+        key = self._random.choice(_KEYS)
+        values = {key: self._new_value()}
+        self._send(gateway, "/v3/kv/txn", _conditional(key, self._mod_revision(key), values), self._after(values))
+
+    def _fail_update(self, gateway: EtcdGateway) -> None:
+        key = self._random.choice(_KEYS)
+        outdated_revision = self._mod_revision(key) - 1
+        self._send(gateway, "/v3/kv/txn", _conditional(key, outdated_revision, {key: self._new_value()}), self.state)
+
+    def _write_several(self, gateway: EtcdGateway) -> None:
+        deleted, *written = self._random.sample(_KEYS, 4)
+        values = {key: self._new_value() for key in written}
+        request = _conditional(deleted, self._mod_revision(deleted), values)
+        request["success"].append({"request_delete_range": {"key": to_base64(deleted)}})
+        self._send(gateway, "/v3/kv/txn", request, self._after(values, deleted=[deleted]))
+
+    def _delete(self, gateway: EtcdGateway) -> None:
+        key = self._random.choice(_KEYS)
+        self._send(gateway, "/v3/kv/deleterange", {"key": to_base64(key)}, self._after({}, deleted=[key]))
+
+    def _delete_group(self, gateway: EtcdGateway) -> None:
+        prefix = self._random.choice(_KEYS)[:-1]
+        request = {"key": to_base64(prefix), "range_end": to_base64(prefix + b"~")}
+        deleted = [key for key in _KEYS if key.startswith(prefix)]
+        self._send(gateway, "/v3/kv/deleterange", request, self._after({}, deleted=deleted))
+
+    def _grant(self, gateway: EtcdGateway) -> None:
+        lease = self._random.getrandbits(62)
+        expected = replace(self.state, leases=self.state.leases | {lease})
+        self._send(gateway, "/v3/lease/grant", {"ID": str(lease), "TTL": _LEASE_SECONDS}, expected)
+
+    def _revoke(self, gateway: EtcdGateway) -> None:
+        if self.state.leases:
+            lease = min(self.state.leases)
+            attached = [key for key, record in self.state.keys.items() if record.lease == lease]
+            expected = replace(self._after({}, deleted=attached), leases=self.state.leases - {lease})
+            self._send(gateway, "/v3/lease/revoke", {"ID": str(lease)}, expected)
+
+    def _compact(self, gateway: EtcdGateway) -> None:
+        revision = self.state.revision - self._random.choice([0, 5, 40])
+        if revision > max(1, self._compacted_revision):
+            compact_with_retries(gateway, revision)
+            self._compacted_revision = revision
+
+    def _new_value(self) -> bytes:
+        return self._random.randbytes(self._random.choice(_VALUE_SIZES))
+
+    def _mod_revision(self, key: bytes) -> int:
+        return self.state.keys[key].mod_revision if key in self.state.keys else 0
+
+    def _after(self, values: Mapping[bytes, bytes], *, deleted: Collection[bytes] = (), lease: int = 0) -> State:
+        revision = self.state.revision + 1
+        keys = {key: record for key, record in self.state.keys.items() if key not in deleted}
+        for key, value in values.items():
+            previous = keys.get(key, KeyValue(b"", revision, 0, 0, 0))
+            keys[key] = KeyValue(value, previous.create_revision, revision, previous.version + 1, lease)
+        return self.state if keys == self.state.keys else State(revision, keys, self.state.leases)
+
+    def _send(self, gateway: EtcdGateway, path: str, request: Mapping[str, Any], expected: State) -> None:
+        while True:
+            try:
+                assert revision_of(gateway.call(path, request)) == expected.revision
+                break
+            except EtcdError as error:
+                if not is_transient_error(error):
+                    raise
+                if read_served_state(gateway) == expected:  # An election has interrupted only the response.
+                    break
+        index = int(gateway.call_with_retries("/v3/maintenance/status", {})["raftIndex"])
+        self.record.append(Acknowledgment(expected, index, is_write=expected.revision > self.state.revision))
+
+
+def _put(key: bytes, value: bytes, lease: int = 0) -> dict[str, str]:
+    return {"key": to_base64(key), "value": to_base64(value), "lease": str(lease)}
+
+
+def _conditional(key: bytes, mod_revision: int, values: Mapping[bytes, bytes]) -> dict[str, Any]:
+    return {
+        "compare": [{"key": to_base64(key), "target": "MOD", "mod_revision": str(mod_revision)}],
+        "success": [{"request_put": _put(*item)} for item in values.items()],
+        "failure": [{"request_range": {"key": to_base64(key)}}],
+    }

@@ -1,0 +1,114 @@
+"""Compares a recovered state and the stated loss with the record of a history and with the damaged files."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from itertools import pairwise
+
+from etcd_dr.domain.recovery.data_loss.losses import Loss
+from power_cuts.disks import DATABASE, Disk, Frame
+from power_cuts.histories import History
+from power_cuts.states import State
+
+
+class Outcome(StrEnum):
+    NO_LOSS = "no loss"
+    STATED_LOSS = "stated loss"
+    UNKNOWN_LOSS = "unknown loss"
+    TRACELESS_LOSS = "loss without a trace on any disk"
+    NO_METHOD = "no method available"
+
+
+@dataclass(frozen=True)
+class Remains:
+    """What the damaged files still show.
+
+    Attributes:
+        indexes: For each member, the indexes of the committed entries that can be read and verified.
+        damaged_ends: The members whose WAL is missing, or visibly damaged after its last intact record.
+        intact_databases: The members whose database is unchanged.
+    """
+
+    indexes: Mapping[str, frozenset[int]]
+    damaged_ends: frozenset[str]
+    intact_databases: frozenset[str]
+
+    @classmethod
+    def of(cls, history: History, disks: Mapping[str, Disk]) -> Remains:
+        committed_terms: dict[int, int] = {}
+        for frames in history.frames.values():
+            for frame in frames:
+                committed_terms[frame.index] = max(frame.term, committed_terms.get(frame.index, 0))
+        indexes = {}
+        damaged_ends = set()
+        for name, disk in disks.items():
+            frames = history.frames[name]
+            intact = {frame for frame in frames if _is_unchanged(frame, history.disks[name], disk)}
+            # The checksum of a record continues the checksum of the previous record.
+            verifiable = [frame for previous, frame in pairwise(frames) if previous in intact and frame in intact]
+            indexes[name] = frozenset(f.index for f in verifiable if f.index and f.term == committed_terms[f.index])
+            last = next((frame for frame in reversed(frames) if frame in intact), None)
+            if last is None or any(disk[last.name].data[last.end :]):
+                damaged_ends.add(name)
+        databases = (name for name, disk in disks.items() if disk.get(DATABASE) == history.disks[name][DATABASE])
+        return cls(indexes, frozenset(damaged_ends), frozenset(databases))
+
+
+def _is_unchanged(frame: Frame, original: Disk, damaged: Disk) -> bool:
+    expected = original[frame.name].slice(frame.start, frame.end)
+    return frame.name in damaged and damaged[frame.name].slice(frame.start, frame.end) == expected
+
+
+def find_in_record(history: History, state: State) -> int | None:
+    """Return the position of the last acknowledgment after which the cluster had this state."""
+    record = history.load.record
+    return next((position for position in reversed(range(len(record))) if record[position].state == state), None)
+
+
+def check_result(history: History, remains: Remains, state: State, loss: Loss) -> Outcome:
+    """Assert that the cluster really had the state, and that the stated loss is not too low."""
+    position = find_in_record(history, state)
+    assert position is not None, f"the cluster never had this state: {_describe_difference(history, state)}"
+    missing = [later for later in history.load.record[position + 1 :] if later.is_write]
+    readable = [write for write in missing if any(write.index in indexes for indexes in remains.indexes.values())]
+    facts = f'{len(missing)} writes are missing, {len(readable)} are readable, and the stated loss is "{loss.text}"'
+
+    readable_bound = _bound_on_readable_writes(loss)
+    if readable_bound is not None:
+        assert len(readable) <= readable_bound, f"the loss is too low: {facts}"
+    if missing and readable_bound is not None:
+        # Every majority must include a member whose WAL has a plausible end.
+        assert len(remains.damaged_ends) <= len(remains.indexes) // 2, f"the loss must be unknown: {facts}"
+    if at_least := re.search(r"at least ([\d,]+) revision", loss.text):
+        assert _number(at_least) <= len(missing), f"the lower bound is too high: {facts}"
+
+    if position == len(history.load.record) - 1:
+        return Outcome.NO_LOSS
+    if loss.revisions is not None and loss.revisions < len(missing):
+        return Outcome.TRACELESS_LOSS
+    is_covered = readable_bound is not None and len(missing) <= readable_bound
+    return Outcome.STATED_LOSS if is_covered or loss.seconds else Outcome.UNKNOWN_LOSS
+
+
+def _bound_on_readable_writes(loss: Loss) -> int | None:
+    if loss.revisions is not None:
+        return loss.revisions
+    if loss.text.startswith("none found"):
+        return 0
+    up_to = re.match(r"up to ([\d,]+) writes? in the WAL", loss.text)
+    return _number(up_to) if up_to and "only the lost members" not in loss.text else None
+
+
+def _number(match: re.Match[str]) -> int:
+    return int(match[1].replace(",", ""))
+
+
+def _describe_difference(history: History, state: State) -> str:
+    record = history.load.record
+    expected = next((a.state for a in reversed(record) if a.state.revision <= state.revision), record[0].state)
+    keys = sorted(key for key in {*state.keys, *expected.keys} if state.keys.get(key) != expected.keys.get(key))
+    leases = sorted(state.leases ^ expected.leases)
+    return f"at revision {state.revision} of {record[-1].state.revision}, keys {keys[:5]} and leases {leases} differ"

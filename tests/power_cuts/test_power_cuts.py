@@ -1,0 +1,103 @@
+"""Recoveries from damaged copies of the files of real members. See README.md."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+
+import pytest
+
+from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from power_cuts import summary
+from power_cuts.histories import History, record_history
+from power_cuts.oracle import Outcome
+from power_cuts.rounds import Round, RoundResult, play_round
+from real.peers.local_cluster import EtcdBinaries, find_etcd_binaries
+from skips import skip_for_missing_program
+
+SEED = os.environ.get("ETCD_DR_TEST_SEED", "1")
+RELEASES = ("3.5", "3.6", "3.7")
+ROUNDS_PER_RELEASE = {
+    "one-member": 26,
+    "restored": 24,
+    "several-wal-files": 10,
+    "leader-changes": 20,
+    "deposed-leader": 20,
+}
+GENERATED_ROUNDS = [
+    pytest.param(release, name, number, id=f"{release}-{name}-{number:02}")
+    for release in RELEASES
+    for name, count in ROUNDS_PER_RELEASE.items()
+    for number in range(1, count + 1)
+]
+
+RecordHistory = Callable[[str, EtcdBinaries], History]
+
+
+@pytest.fixture(scope="module")
+def recorded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RecordHistory]:
+    """Return a history. Consecutive tests with the same history share one recording."""
+    current: dict[tuple[str, str], History] = {}
+
+    def record(name: str, binaries: EtcdBinaries) -> History:
+        key = (name, binaries.version)
+        if key not in current:
+            current.clear()
+            stack.close()
+            directory = tmp_path_factory.mktemp(name)
+            stack.callback(shutil.rmtree, directory)
+            current[key] = stack.enter_context(record_history(name, binaries, directory, seed=f"{SEED}/{name}"))
+        return current[key]
+
+    with ExitStack() as stack:
+        yield record
+
+
+@pytest.fixture(scope="module")
+def releases() -> dict[str, EtcdBinaries]:
+    """The newest installed version of each minor release."""
+    return {binaries.version.rpartition(".")[0]: binaries for binaries in find_etcd_binaries(os.environ)}
+
+
+@pytest.mark.suite("integration")
+@pytest.mark.parametrize(
+    ("history", "choices"),
+    [
+        ("restored", Round({"m1": ("db-zeroed",)}, has_snapshot=True, runs_to_end=True)),
+        ("restored", Round({"m1": ("db-deleted", "snap-file-lost")}, has_snapshot=True)),
+        ("deposed-leader", Round(dict.fromkeys(["m1", "m2", "m3"], ("db-zeroed",)))),
+        ("deposed-leader", Round(dict.fromkeys(["m1", "m2", "m3"], ("db-truncated",)))),
+    ],
+    ids=["snapshot and WAL", "no database", "three zeroed databases", "three truncated databases"],
+)
+def test_recovers_every_write_if_the_wal_is_intact(
+    recorded: RecordHistory, etcd_binaries: EtcdBinaries, history: str, choices: Round
+) -> None:
+    result = play_round(recorded(history, etcd_binaries), choices)
+
+    assert result == RoundResult(Outcome.NO_LOSS, RecoveryMethod.REBUILD, better_procedure="")
+
+
+@pytest.mark.suite("power-cuts")
+@pytest.mark.parametrize(("release", "history", "number"), GENERATED_ROUNDS)
+def test_generated_round(
+    recorded: RecordHistory,
+    releases: dict[str, EtcdBinaries],
+    record_property: Callable[[str, object], None],
+    release: str,
+    history: str,
+    number: int,
+) -> None:
+    if release not in releases:
+        skip_for_missing_program(f"etcd {release} is not installed: run `make tools SUITE=power-cuts`")
+    choices = Round.generate(history, number, seed=f"{SEED}/{release}/{history}")
+    record_property(summary.OUTCOME, "failed")
+
+    result = play_round(recorded(history, releases[release]), choices)
+
+    record_property(summary.OUTCOME, str(result.outcome))
+    record_property(summary.BETTER_PROCEDURE, result.better_procedure)
+    if result.method is not None:
+        record_property(summary.METHOD, str(result.method))
