@@ -40,7 +40,7 @@ class RaftWal:
     def snapshot(self, index: int, *, term: int = 2) -> None:
         """Record a Raft snapshot. One that does not match the log is from the leader, and replaces the log."""
         self.files[-1].record(5, varint_field(1, index) + varint_field(2, term))
-        if index not in self.log or self.terms[index] != term:
+        if self.terms.get(index) != term or index > self.last_index:
             self.log = {kept: data for kept, data in self.log.items() if kept <= self.commit_index}
             self.terms[index] = term
             self.last_index = index

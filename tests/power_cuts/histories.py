@@ -33,6 +33,7 @@ class History:
         self.driver = driver
         self.cluster = driver.cluster
         self.load = Load(random)
+        self.snapshot_revision = 0
         self.disks: dict[str, Disk] = {}
         self.earlier_disks: dict[str, list[Disk]] = {member.name: [] for member in self.cluster.members}
 
@@ -46,6 +47,9 @@ class History:
                 self.load.send_any(gateway)
                 if number % copy_every == 0:
                     self._copy_disks()
+
+    def take_snapshot(self) -> None:
+        self.snapshot_revision = self.driver.take_snapshot().summary.revision
 
     def fill_wal_file(self) -> None:
         leader = self._leader()
@@ -116,7 +120,7 @@ def _is_leader(member: EtcdProcess) -> bool:
 
 def _one_member(history: History) -> None:
     history.run(100)
-    history.driver.take_snapshot()
+    history.take_snapshot()
     history.run(100)
     history.cut_power()
 
@@ -125,7 +129,7 @@ def _restored(history: History) -> None:
     history.run(100)
     history.restore_manually()
     history.run(50)
-    history.driver.take_snapshot()
+    history.take_snapshot()
     history.run(75)
     history.cut_power()
 
@@ -134,7 +138,7 @@ def _several_wal_files(history: History) -> None:
     history.run(100)
     history.fill_wal_file()
     history.run(20)
-    history.driver.take_snapshot()
+    history.take_snapshot()
     history.run(20)
     history.cut_power(copy_every=8)
     assert len(names_of(history.disks["m1"], ".wal")) > 1
@@ -142,7 +146,7 @@ def _several_wal_files(history: History) -> None:
 
 def _leader_changes(history: History) -> None:
     history.run(75)
-    history.driver.take_snapshot()
+    history.take_snapshot()
     history.run(50)
     deposed = history.depose_leader()
     history.run(25)
@@ -153,7 +157,7 @@ def _leader_changes(history: History) -> None:
 
 def _deposed_leader(history: History) -> None:
     history.run(75)
-    history.driver.take_snapshot()
+    history.take_snapshot()
     history.run(75)
     history.depose_leader()
     history.cut_power()

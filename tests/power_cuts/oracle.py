@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from itertools import pairwise
 
+from etcd_dr.domain.recovery.candidate import Candidate
 from etcd_dr.domain.recovery.data_loss.losses import Loss
 from power_cuts.disks import DATABASE, Disk, Frame
 from power_cuts.histories import History
-from power_cuts.states import State
+from power_cuts.load import Acknowledgment
+from power_cuts.states import State, read_stored_state
 
 
 class Outcome(StrEnum):
@@ -19,6 +21,7 @@ class Outcome(StrEnum):
     STATED_LOSS = "stated loss"
     UNKNOWN_LOSS = "unknown loss"
     TRACELESS_LOSS = "loss without a trace on any disk"
+    UNVERIFIABLE_VALUE = "wrong value that no WAL can reveal"
     NO_METHOD = "no method available"
 
 
@@ -30,14 +33,16 @@ class Remains:
         indexes: For each member, the indexes of the committed entries that can be read and verified.
         damaged_ends: The members whose WAL is missing, or visibly damaged after its last intact record.
         intact_databases: The members whose database is unchanged.
+        stored_revision: The highest revision in those databases and in the store.
     """
 
     indexes: Mapping[str, frozenset[int]]
     damaged_ends: frozenset[str]
     intact_databases: frozenset[str]
+    stored_revision: int
 
     @classmethod
-    def of(cls, history: History, disks: Mapping[str, Disk]) -> Remains:
+    def of(cls, history: History, disks: Mapping[str, Disk], *, has_snapshot: bool = False) -> Remains:
         committed_terms: dict[int, int] = {}
         for frames in history.frames.values():
             for frame in frames:
@@ -53,8 +58,13 @@ class Remains:
             last = next((frame for frame in reversed(frames) if frame in intact), None)
             if last is None or any(disk[last.name].data[last.end :]):
                 damaged_ends.add(name)
-        databases = (name for name, disk in disks.items() if disk.get(DATABASE) == history.disks[name][DATABASE])
-        return cls(indexes, frozenset(damaged_ends), frozenset(databases))
+        databases = {n: disk[DATABASE] for n, disk in disks.items() if disk.get(DATABASE) == history.disks[n][DATABASE]}
+        revisions = [read_stored_state(file.slice(0, file.size)).revision for file in databases.values()]
+        stored_revision = max([history.snapshot_revision if has_snapshot else 0, *revisions])
+        return cls(indexes, frozenset(damaged_ends), frozenset(databases), stored_revision)
+
+    def has_in_wal(self, write: Acknowledgment) -> bool:
+        return any(write.index in indexes for indexes in self.indexes.values())
 
 
 def _is_unchanged(frame: Frame, original: Disk, damaged: Disk) -> bool:
@@ -68,18 +78,21 @@ def find_in_record(history: History, state: State) -> int | None:
     return next((position for position in reversed(range(len(record))) if record[position].state == state), None)
 
 
-def check_result(history: History, remains: Remains, state: State, loss: Loss) -> Outcome:
+def check_result(history: History, remains: Remains, state: State, chosen: Candidate) -> Outcome:
     """Assert that the cluster really had the state, and that the stated loss is not too low."""
+    loss = chosen.loss
     position = find_in_record(history, state)
+    if position is None and _differs_only_in_unverifiable_values(history, remains, state):
+        return Outcome.UNVERIFIABLE_VALUE
     assert position is not None, f"the cluster never had this state: {_describe_difference(history, state)}"
     missing = [later for later in history.load.record[position + 1 :] if later.is_write]
-    readable = [write for write in missing if any(write.index in indexes for indexes in remains.indexes.values())]
+    readable = [write for write in missing if remains.has_in_wal(write) or write.state.revision <= remains.stored_revision]
     facts = f'{len(missing)} writes are missing, {len(readable)} are readable, and the stated loss is "{loss.text}"'
 
     readable_bound = _bound_on_readable_writes(loss)
     if readable_bound is not None:
         assert len(readable) <= readable_bound, f"the loss is too low: {facts}"
-    if missing and readable_bound is not None:
+    if readable_bound is not None and (missing or chosen.method.chooses_data):
         # Every majority must include a member whose WAL has a plausible end.
         assert len(remains.damaged_ends) <= len(remains.indexes) // 2, f"the loss must be unknown: {facts}"
     if at_least := re.search(r"at least ([\d,]+) revision", loss.text):
@@ -88,9 +101,25 @@ def check_result(history: History, remains: Remains, state: State, loss: Loss) -
     if position == len(history.load.record) - 1:
         return Outcome.NO_LOSS
     if loss.revisions is not None and loss.revisions < len(missing):
+        # Only a majority that has lost the ends of its WALs cleanly can justify this.
+        assert not chosen.method.chooses_data, f"the loss is too low: {facts}"
         return Outcome.TRACELESS_LOSS
     is_covered = readable_bound is not None and len(missing) <= readable_bound
     return Outcome.STATED_LOSS if is_covered or loss.seconds else Outcome.UNKNOWN_LOSS
+
+
+def _differs_only_in_unverifiable_values(history: History, remains: Remains, state: State) -> bool:
+    """Return whether only the contents of values are wrong, and no WAL has their writes. bbolt has no checksums."""
+    writes = {write.state.revision: write for write in history.load.record if write.is_write}
+    if state.revision not in writes:
+        return False
+    expected = writes[state.revision].state.keys
+    repaired = {
+        key: record._replace(value=expected[key].value)
+        for key, record in state.keys.items()
+        if key in expected and not remains.has_in_wal(writes[expected[key].mod_revision])
+    }
+    return find_in_record(history, replace(state, keys={**state.keys, **repaired})) is not None
 
 
 def _bound_on_readable_writes(loss: Loss) -> int | None:

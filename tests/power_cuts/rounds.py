@@ -26,7 +26,7 @@ from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.session import RecoverySession
 from fakes.polling import poll_until
 from power_cuts.damage import FAULTS, choose_faults
-from power_cuts.disks import Disk, read_disk, without_preallocation, write_disk
+from power_cuts.disks import Disk, names_of, read_disk, without_preallocation, write_disk
 from power_cuts.histories import HISTORIES, History
 from power_cuts.manual import find_better_procedure
 from power_cuts.oracle import Outcome, Remains, check_result
@@ -80,7 +80,7 @@ def play_round(history: History, choices: Round) -> RoundResult:
     _reset(history, disks, has_snapshot=choices.has_snapshot)
     print(choices)  # noqa: T201 - pytest shows the output of a failed round
     try:
-        outcome, method, revision = _follow_advice(history, Remains.of(history, disks), choices)
+        outcome, method, revision = _follow_advice(history, disks, choices)
     finally:
         history.driver.stop_all()
     return RoundResult(outcome, method, find_better_procedure(history, disks, revision=revision))
@@ -114,8 +114,9 @@ def _reset(history: History, disks: Mapping[str, Disk], *, has_snapshot: bool) -
         shutil.copytree(driver.directory / "recorded-store" / LAYOUT.prefix, store, dirs_exist_ok=True)
 
 
-def _follow_advice(history: History, remains: Remains, choices: Round) -> tuple[Outcome, RecoveryMethod | None, int]:
+def _follow_advice(history: History, disks: Mapping[str, Disk], choices: Round) -> tuple[Outcome, RecoveryMethod | None, int]:
     """Return the outcome, the method that led to it, and the recovered revision."""
+    remains = Remains.of(history, disks, has_snapshot=choices.has_snapshot)
     for attempt in range(_MAX_ATTEMPTS):
         with _open_session(history) as session:
             overview = session.assess()
@@ -129,13 +130,20 @@ def _follow_advice(history: History, remains: Remains, choices: Round) -> tuple[
             else:
                 states = _run_start_plan(history, session, session.plan(overview, chosen=chosen))
         if states:
-            outcomes = [check_result(history, remains, state, chosen.loss) for state in states]
+            outcomes = [check_result(history, remains, state, chosen) for state in states]
+            if choices.runs_to_end and not chosen.method.chooses_data:
+                _replace_failed_member(history, states[0])
             return outcomes[0], chosen.method, states[0].revision
         # The attempt has failed. etcd may have changed the files, for example by cutting off a torn WAL record.
         history.driver.stop_all()
-        disks = {member.name: read_disk(member.data_dir) for member in history.cluster.members}
-        remains = replace(remains, indexes=Remains.of(history, disks).indexes)
+        current = {member.name: read_disk(member.data_dir) for member in history.cluster.members}
+        unrepaired = frozenset(name for name in remains.damaged_ends if _wal_of(current[name]) == _wal_of(disks[name]))
+        remains = replace(Remains.of(history, current, has_snapshot=choices.has_snapshot), damaged_ends=unrepaired)
     raise AssertionError(f"the advice has failed {_MAX_ATTEMPTS} times")
+
+
+def _wal_of(disk: Disk) -> list[bytes]:
+    return [disk[name].data.rstrip(b"\0") for name in names_of(disk, ".wal")]
 
 
 @contextmanager
@@ -181,8 +189,7 @@ def _install_data(history: History, session: RecoverySession, plan: Plan, choice
     assert plan.source is not None
     assert state.revision >= (plan.source.revision or 0)
     if choices.runs_to_end:
-        served = _read_serving_members(history)
-        assert [(s.keys, s.leases) for s in served] == [(state.keys, state.leases)] * len(history.cluster.members)
+        _assert_all_members_serve(history, state)
     return state
 
 
@@ -216,6 +223,23 @@ def _run_start_plan(history: History, session: RecoverySession, plan: Plan) -> l
         abort_recovery(plan.recovery_id, ports, by=AUTHOR)
         return []
     return _read_serving_members(history)
+
+
+def _replace_failed_member(history: History, state: State) -> None:
+    if all(member.is_running for member in history.cluster.members):
+        return
+    with _open_session(history) as session:
+        overview = session.assess()
+        plan = session.plan(overview, chosen=_choose_method(overview))
+        run_plan(plan, session.ports(), by=AUTHOR, read_facts=lambda: session.current_facts(plan))
+    _assert_all_members_serve(history, state)
+
+
+def _assert_all_members_serve(history: History, state: State) -> None:
+    for member in history.cluster.members:
+        with member.gateway() as gateway:
+            served = read_served_state(gateway)
+        assert replace(served, revision=state.revision) == state, member.name  # A recovery may bump the revision.
 
 
 def _read_serving_members(history: History) -> list[State]:

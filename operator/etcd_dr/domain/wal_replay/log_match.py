@@ -3,19 +3,25 @@
 A replay is correct only if the database is exactly the result of those entries. Its applied index does not show that.
 The database can be from another cluster or an earlier restore, and a torn transaction can leave a page with old
 contents that is structurally valid. bbolt's pages have no checksums, but the log's entries do.
+
+A page with old contents has one of two effects. If it is part of a large value, that value changes, but its key and
+size do not. If it is the root of the `key` bucket, it hides most records, and a compaction can seem to explain that.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Iterable, Sequence
+from bisect import bisect_left, bisect_right
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
 from etcd_dr.domain.database import DatabaseStatus, KeyVersion
+from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
 from etcd_dr.domain.wal_replay.raft_log import RaftEntry
 from etcd_dr.domain.wal_requests import (
     WalAlarm,
+    WalDelete,
     WalLeaseGrant,
     WalOperation,
     WalPut,
@@ -29,6 +35,8 @@ _MAX_IDLE_WRITES = 100
 """How many writes may have had no effect before a log without the database's last write counts as unrelated."""
 _MIN_OLDER_MATCHES = 3
 """How many older records must be in the log to show that it also covers a newer one. One could match by chance."""
+_MIN_SHARED_RECORDS = 10
+"""How many records must be in the log to show that it belongs to a database that lacks its later writes."""
 _KEEPS_VALUE = -1
 
 
@@ -39,10 +47,13 @@ class ComparedRecord:
     revision: int
     key: bytes
     digest: int | None
+    size_bytes: int = 0
 
     @classmethod
     def of(cls, version: KeyVersion) -> ComparedRecord:
-        return cls(version.revision, version.key, None if version.value is None else hash(version.value))
+        if version.value is None:
+            return cls(version.revision, version.key, None)
+        return cls(version.revision, version.key, hash(version.value), len(version.value))
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,25 +73,59 @@ class LogMatch:
     has_unexplained_writes: bool = False
 
 
-def match_log(status: DatabaseStatus, records: Sequence[ComparedRecord], entries: Iterable[RaftEntry]) -> LogMatch:
-    """Compare a database's last records, newest first, with the last entries up to its applied index, oldest first."""
-    for newer, older in pairwise(records):
-        if newer.revision - max(older.revision, status.compact_revision) > 1:
-            return LogMatch(damage=f"revision {newer.revision - 1} is missing")
-    writes = _LoggedWrites(entries, can_be_rejected=status.auth_enabled or bool(status.alarms))
+def match_log(
+    status: DatabaseStatus,
+    records: Sequence[ComparedRecord],
+    entries: Iterable[RaftEntry],
+    *,
+    earlier_entries: Iterable[RaftEntry] = (),
+    keeps_last_deletion: bool = False,
+) -> LogMatch:
+    """Compare a database's last records, newest first, with the last entries up to its applied index, oldest first.
+
+    `records` must be all records if there are fewer than `COMPARED_RECORDS`. `earlier_entries` are readable, but a gap
+    separates them from the applied index. `keeps_last_deletion` is true if the member's etcd is known not to compact
+    away the record of its current revision.
+    """
+    is_complete = len(records) < COMPARED_RECORDS
+    if missing_revision := _find_missing_revision(status, records, is_complete=is_complete):
+        return LogMatch(damage=f"revision {missing_revision} is missing")
+    can_be_rejected = status.auth_enabled or bool(status.alarms)
+    writes = _LoggedWrites(entries, can_be_rejected=can_be_rejected)
+    earlier_writes = _LoggedWrites(earlier_entries, can_be_rejected=can_be_rejected)
     puts = [record for record in records if record.digest is not None]
-    if not puts:
-        return LogMatch()
-    if altered := writes.find_altered(puts):
+    unwritten = {record for record in puts if not writes.has(record) and not earlier_writes.has(record)}
+    altered = (
+        writes.find_altered(puts) or writes.find_torn(puts, unwritten) or earlier_writes.find_torn(puts, unwritten)
+    )
+    if altered:
         return LogMatch(damage=f"the value at revision {altered.revision} differs from the value in the WAL")
 
-    later_revisions = status.current_revision - puts[0].revision
-    position = writes.find(puts[0], before=writes.count - later_revisions)
+    later_revisions = status.current_revision - (puts[0].revision if puts else INITIAL_REVISION)
+    position = writes.find(puts[0], before=writes.count - later_revisions) if puts else None
     later_writes = writes.count - (0 if position is None else position + 1)
+    if max(status.revision, INITIAL_REVISION) < status.current_revision:
+        # This is correct only if all later keys were deleted, and an old etcd has compacted their tombstones.
+        is_impossible = writes.has_undeleted_put(among_last=later_writes) if writes.count else keeps_last_deletion
+        if is_impossible:
+            return LogMatch(damage=f"revision {status.compact_revision} is missing")
     certain_writes = writes.count_certain(among_last=later_writes)
     if certain_writes > later_revisions or (position is None and later_writes > later_revisions + _MAX_IDLE_WRITES):
+        if len(puts) - len(unwritten) >= _MIN_SHARED_RECORDS:
+            return LogMatch(damage=f"it lacks writes that the WAL has up to index {status.consistent_index}")
         return LogMatch(conflict=f"the WAL has other writes up to index {status.consistent_index} than the database")
+    if is_complete and position is not None and not writes.certain_keys <= {record.key for record in puts}:
+        return LogMatch(damage="it lacks a key that the WAL has written")
     return LogMatch(has_shared_write=position is not None, has_unexplained_writes=later_writes > later_revisions)
+
+
+def _find_missing_revision(status: DatabaseStatus, records: Sequence[ComparedRecord], *, is_complete: bool) -> int:
+    """Return a revision after the last compaction that has no record, or 0."""
+    revisions = [record.revision for record in records]
+    if is_complete:
+        revisions.append(INITIAL_REVISION)
+    gaps = (newer - 1 for newer, older in pairwise(revisions) if newer - max(older, status.compact_revision) > 1)
+    return next(gaps, 0)
 
 
 class _LoggedWrites:
@@ -89,7 +134,9 @@ class _LoggedWrites:
     def __init__(self, entries: Iterable[RaftEntry], *, can_be_rejected: bool) -> None:
         self.count = 0
         self._positions: dict[tuple[bytes, int], list[int]] = {}
+        self._by_size: dict[tuple[bytes, int], list[tuple[int, int]]] = {}
         self._certain: list[int] = []
+        self._undeleted: dict[bytes, list[int]] = {}
         self._can_be_rejected = can_be_rejected
         for entry in entries:
             if entry.data and not entry.is_conf_change:
@@ -100,13 +147,44 @@ class _LoggedWrites:
             self._certain.clear()  # etcd rejects writes while an alarm is active.
         if request is None or isinstance(request, WalAlarm | WalLeaseGrant):
             return
-        for put in flatten_operations(request):
-            if isinstance(put, WalPut):
-                digest = put.digest if put.size_bytes >= 0 else _KEEPS_VALUE
-                self._positions.setdefault((put.key, digest), []).append(self.count)
+        for operation in flatten_operations(request):
+            if isinstance(operation, WalPut):
+                self._add_put(operation)
+            elif isinstance(operation, WalDelete):
+                self._add_delete(operation)
         if isinstance(request, WalPut) and request.lease == 0 and request.size_bytes >= 0:
             self._certain.append(self.count)
         self.count += 1
+
+    def _add_put(self, put: WalPut) -> None:
+        digest = put.digest if put.size_bytes >= 0 else _KEEPS_VALUE
+        self._positions.setdefault((put.key, digest), []).append(self.count)
+        self._by_size.setdefault((put.key, put.size_bytes), []).append((self.count, digest))
+        if put.lease == 0:
+            self._undeleted.setdefault(put.key, []).append(self.count)
+        else:  # The key may be deleted with its lease.
+            self._undeleted.pop(put.key, None)
+
+    def _add_delete(self, delete: WalDelete) -> None:
+        if not delete.end:
+            self._undeleted.pop(delete.key, None)
+            return
+        for key in list(self._undeleted):
+            if delete.key <= key and (key < delete.end or delete.end == b"\0"):
+                del self._undeleted[key]
+
+    @property
+    def certain_keys(self) -> set[bytes]:
+        """The keys that must exist after the last request."""
+        certain = set() if self._can_be_rejected else set(self._certain)
+        return {key for key, positions in self._undeleted.items() if not certain.isdisjoint(positions)}
+
+    def has_undeleted_put(self, *, among_last: int) -> bool:
+        """Return whether a request has tried to write a key that no later request can have deleted."""
+        return any(positions[-1] >= self.count - among_last for positions in self._undeleted.values())
+
+    def has(self, record: ComparedRecord) -> bool:
+        return self.find(record, before=self.count) is not None
 
     def count_certain(self, *, among_last: int) -> int:
         """Count the requests that must have added a revision."""
@@ -125,7 +203,7 @@ class _LoggedWrites:
         """Return a record that no request has written, although the requests of older records are known."""
         unmatched = None
         older_matches = 0
-        revision = puts[0].revision
+        revision = None
         before = self.count
         oldest_match = self.count
         for record in puts:
@@ -139,3 +217,34 @@ class _LoggedWrites:
             oldest_match = min(oldest_match, position)
             older_matches += unmatched is not None
         return unmatched if older_matches >= _MIN_OLDER_MATCHES else None
+
+    def find_torn(self, puts: Sequence[ComparedRecord], unwritten: Collection[ComparedRecord]) -> ComparedRecord | None:
+        """Return an unwritten record if a request at its place has the same key and size, but another value.
+
+        This does not require the requests to reach the applied index, or to be without gaps. The place of a record
+        follows from its nearest neighbors whose requests are known, because every revision requires a request.
+        """
+        values = Counter((record.key, record.digest or 0) for record in puts)
+        unique = (record for record in puts if values[record.key, record.digest or 0] == 1)
+        located = ((record.revision, self._positions.get((record.key, record.digest or 0), [])) for record in unique)
+        anchors = sorted((revision, positions[0]) for revision, positions in located if len(positions) == 1)
+        for record in puts:
+            if record in unwritten and anchors:
+                place = self._possible_positions(record.revision, anchors)
+                requests = self._by_size.get((record.key, record.size_bytes), ())
+                if any(position in place and (record.key, digest) not in values for position, digest in requests):
+                    return record
+        return None
+
+    def _possible_positions(self, revision: int, anchors: Sequence[tuple[int, int]]) -> range:
+        """Return where the request of a revision can be. `anchors` are sorted pairs of a revision and its position."""
+        first = 0
+        last = self.count
+        older_count = bisect_right(anchors, (revision, self.count))
+        if older_count:
+            older_revision, older_position = anchors[older_count - 1]
+            first = older_position + revision - older_revision
+        if older_count < len(anchors):
+            newer_revision, newer_position = anchors[older_count]
+            last = newer_position - (newer_revision - revision)
+        return range(first, last + 1)

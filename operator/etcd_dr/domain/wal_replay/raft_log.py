@@ -327,8 +327,10 @@ class _Assembler:
     def _add_snapshot(self, snapshot: EntryId) -> None:
         current = self._current
         if current is not None and snapshot.index <= current.start_index:
-            return
-        if current is not None and current.term_at(snapshot.index) == snapshot.term:
+            # Terms never decrease along a log. A snapshot with a later term is the leader's, and replaces the entries.
+            if snapshot.term <= (current.term_at(current.last_index) or snapshot.term):
+                return
+        elif current is not None and current.term_at(snapshot.index) == snapshot.term:
             # A restore logs the new members and then a snapshot, whose data the log lacks (etcdutl, saveWALAndSnap).
             if not current.has_only_initial_members:
                 current.commit_index = max(current.commit_index, snapshot.index)

@@ -16,7 +16,8 @@ import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from itertools import islice
+from functools import partial
+from itertools import chain, islice
 from pathlib import Path
 from typing import Protocol
 
@@ -53,6 +54,8 @@ from etcd_dr.ports.programs import LogReplayer
 _MAX_STORED_BASES = 3
 _REPLAY_MARGIN_BYTES = 256 << 20
 """The space for the WAL files of the temporary member, and of a real member on the same disk."""
+_KEEPS_LAST_DELETION = EtcdVersion(3, 5, 16)
+"""Since this version, a compaction keeps a tombstone at the compacted revision."""
 _READ_ERRORS = (NodeFault, FileUnreadable)
 
 
@@ -295,8 +298,16 @@ class _StateBuilder:
         if base.path is None or base.status is None:
             return LogMatch()
         records = list(map(ComparedRecord.of, islice(iter_all_versions(base.path), COMPARED_RECORDS)))
-        entries = self._log.entries(section, after=base.index - COMPARED_ENTRIES, up_to=base.index) if section else ()
-        return match_log(base.status, records, entries)
+        compared = partial(self._log.entries, after=base.index - COMPARED_ENTRIES, up_to=base.index)
+        sections = self._log.layout(since_index=max(0, base.index - COMPARED_ENTRIES)).sections
+        version = self._source.version or EtcdVersion.parse(base.status.cluster_version or "")
+        return match_log(
+            base.status,
+            records,
+            compared(section) if section is not None else (),
+            earlier_entries=chain.from_iterable(compared(other) for other in sections if other != section),
+            keeps_last_deletion=version is not None and version >= _KEEPS_LAST_DELETION,
+        )
 
     def _replayable_index(self, section: LogSection, base: _Base) -> int:
         peers = self._evidence.peers
