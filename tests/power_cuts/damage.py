@@ -35,7 +35,9 @@ def _tear_database(*, transactions: Sequence[int], keeps_contents: bool) -> Faul
         old = _earlier_database(disk, earlier, transactions=random.choice(transactions))
         written = [n for n in range(2, len(database.data) // PAGE_BYTES + 1) if database.page(n) != old.page(n)]
         for number in random.sample(written, min(len(written), random.choice([1, 1, 2, len(written) // 2 + 1]))):
-            database = database.overwritten(number * PAGE_BYTES, old.page(number) if keeps_contents else bytes(PAGE_BYTES))
+            database = database.overwritten(
+                number * PAGE_BYTES, old.page(number) if keeps_contents else bytes(PAGE_BYTES)
+            )
         disk[DATABASE] = database
 
     return tear
@@ -147,7 +149,10 @@ WAL_FAULTS: dict[str, Fault] = {
     "wal-last-records-lost": _drop_last_records,
     "wal-file-lost": _lose_file(".wal"),
 }
-RAFT_SNAPSHOT_FAULTS: dict[str, Fault] = {"snap-file-lost": _lose_file(".snap"), "snap-reverted": _revert_raft_snapshots}
+RAFT_SNAPSHOT_FAULTS: dict[str, Fault] = {
+    "snap-file-lost": _lose_file(".snap"),
+    "snap-reverted": _revert_raft_snapshots,
+}
 FAULTS: dict[str, Fault] = {
     **DATABASE_FAULTS,
     **WAL_FAULTS,

@@ -86,7 +86,9 @@ def check_result(history: History, remains: Remains, state: State, chosen: Candi
         return Outcome.UNVERIFIABLE_VALUE
     assert position is not None, f"the cluster never had this state: {_describe_difference(history, state)}"
     missing = [later for later in history.load.record[position + 1 :] if later.is_write]
-    readable = [write for write in missing if remains.has_in_wal(write) or write.state.revision <= remains.stored_revision]
+    readable = [
+        write for write in missing if remains.has_in_wal(write) or write.state.revision <= remains.stored_revision
+    ]
     facts = f'{len(missing)} writes are missing, {len(readable)} are readable, and the stated loss is "{loss.text}"'
 
     readable_bound = _bound_on_readable_writes(loss)

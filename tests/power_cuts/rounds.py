@@ -78,7 +78,7 @@ class RoundResult:
 def play_round(history: History, choices: Round) -> RoundResult:
     disks = _damage(history, choices)
     _reset(history, disks, has_snapshot=choices.has_snapshot)
-    print(choices)  # noqa: T201 - pytest shows the output of a failed round
+    print(choices)
     try:
         outcome, method, revision = _follow_advice(history, disks, choices)
     finally:
@@ -114,7 +114,9 @@ def _reset(history: History, disks: Mapping[str, Disk], *, has_snapshot: bool) -
         shutil.copytree(driver.directory / "recorded-store" / LAYOUT.prefix, store, dirs_exist_ok=True)
 
 
-def _follow_advice(history: History, disks: Mapping[str, Disk], choices: Round) -> tuple[Outcome, RecoveryMethod | None, int]:
+def _follow_advice(
+    history: History, disks: Mapping[str, Disk], choices: Round
+) -> tuple[Outcome, RecoveryMethod | None, int]:
     """Return the outcome, the method that led to it, and the recovered revision."""
     remains = Remains.of(history, disks, has_snapshot=choices.has_snapshot)
     for attempt in range(_MAX_ATTEMPTS):
@@ -164,10 +166,10 @@ def _open_session(history: History) -> Iterator[RecoverySession]:
 def _choose_method(overview: RecoveryOverview) -> Candidate | None:
     """Return the recommended method, or else the first one that etcd-dr offers."""
     for member in overview.assessment.members:
-        print(member.name, member.verdict, member.evidence[1:], member.readable_wal)  # noqa: T201
+        print(member.name, member.verdict, member.evidence[1:], member.readable_wal)
     offered = [candidate for candidate in overview.candidates if candidate.command]
     for candidate in offered:
-        print("*" if candidate.is_recommended else "-", candidate.method, candidate.target, candidate.loss)  # noqa: T201
+        print("*" if candidate.is_recommended else "-", candidate.method, candidate.target, candidate.loss)
     return overview.recommended or next(iter(offered), None)
 
 

@@ -18,6 +18,7 @@ from itertools import pairwise
 
 from etcd_dr.domain.database import DatabaseStatus, KeyVersion
 from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
+from etcd_dr.domain.wal_replay.cluster_records import is_data_request
 from etcd_dr.domain.wal_replay.raft_log import RaftEntry
 from etcd_dr.domain.wal_requests import (
     WalAlarm,
@@ -28,6 +29,7 @@ from etcd_dr.domain.wal_requests import (
     flatten_operations,
     parse_wal_request,
 )
+from etcd_dr.domain.write_ahead_log import locate_fields
 
 COMPARED_ENTRIES = 5000
 COMPARED_RECORDS = 2000
@@ -38,6 +40,8 @@ _MIN_OLDER_MATCHES = 3
 _MIN_SHARED_RECORDS = 10
 """How many records must be in the log to show that it belongs to a database that lacks its later writes."""
 _KEEPS_VALUE = -1
+_AUTH_DISABLE = 1011
+"""A field of InternalRaftRequest (raft_internal.proto)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,6 +132,11 @@ def _find_missing_revision(status: DatabaseStatus, records: Sequence[ComparedRec
     return next(gaps, 0)
 
 
+def _disables_authentication(entry: RaftEntry) -> bool:
+    fields = () if entry.is_conf_change else locate_fields(entry.data, 0, len(entry.data))
+    return any(number == _AUTH_DISABLE for number, _, _ in fields)
+
+
 class _LoggedWrites:
     """The requests that may have added a revision, numbered in order."""
 
@@ -139,7 +148,9 @@ class _LoggedWrites:
         self._undeleted: dict[bytes, list[int]] = {}
         self._can_be_rejected = can_be_rejected
         for entry in entries:
-            if entry.data and not entry.is_conf_change:
+            if _disables_authentication(entry):
+                self._certain.clear()  # etcd may have denied the earlier writes.
+            elif is_data_request(entry):
                 self._add(parse_wal_request(entry.data, 0, len(entry.data), base=0))
 
     def _add(self, request: WalOperation | None) -> None:

@@ -78,6 +78,18 @@ def test_snapshot_from_the_leader_starts_a_section() -> None:
     assert section_ranges(wal.read()) == [(0, 5), (50, 52)]
 
 
+def test_snapshot_from_the_leader_replaces_uncommitted_entries_in_a_later_file() -> None:
+    wal = RaftWal()
+    wal.append(10)
+    wal.start_file()
+    wal.append(5)
+    wal.snapshot(8, term=3)
+
+    position = wal.read().position(applied_index=8)
+
+    assert (position.last_index, position.last_term, position.pending_writes) == (8, 3, 0)
+
+
 def test_log_of_a_restored_member_does_not_continue_an_empty_database() -> None:
     wal = RaftWal()
     wal.append(3, term=1, is_conf_change=True)
