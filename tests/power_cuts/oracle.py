@@ -92,6 +92,9 @@ def check_result(history: History, remains: Remains, state: State, chosen: Candi
     facts = f'{len(missing)} writes are missing, {len(readable)} are readable, and the stated loss is "{loss.text}"'
 
     readable_bound = _bound_on_readable_writes(loss)
+    if counted := re.search(r"up to ([\d,]+) writes? in the WAL", loss.text):
+        in_wal = [write for write in missing if remains.has_in_wal(write)]
+        assert len(in_wal) <= _number(counted), f"the count is too low: {facts}"
     if readable_bound is not None:
         assert len(readable) <= readable_bound, f"the loss is too low: {facts}"
     if readable_bound is not None and (missing or chosen.method.chooses_data):
@@ -130,7 +133,8 @@ def _bound_on_readable_writes(loss: Loss) -> int | None:
     if loss.text.startswith("none found"):
         return 0
     up_to = re.match(r"up to ([\d,]+) writes? in the WAL", loss.text)
-    return _number(up_to) if up_to and "only the lost members" not in loss.text else None
+    is_open_ended = ", and any write that" in loss.text
+    return _number(up_to) if up_to and not is_open_ended else None
 
 
 def _number(match: re.Match[str]) -> int:

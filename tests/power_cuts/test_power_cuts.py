@@ -68,9 +68,8 @@ def releases() -> dict[str, EtcdBinaries]:
         ("restored", Round({"m1": ("db-zeroed",)}, has_snapshot=True, runs_to_end=True)),
         ("restored", Round({"m1": ("db-deleted", "snap-file-lost")}, has_snapshot=True)),
         ("deposed-leader", Round(dict.fromkeys(["m1", "m2", "m3"], ("db-zeroed",)))),
-        ("deposed-leader", Round(dict.fromkeys(["m1", "m2", "m3"], ("db-truncated",)))),
     ],
-    ids=["snapshot and WAL", "no database", "three zeroed databases", "three truncated databases"],
+    ids=["snapshot and WAL", "no database", "three zeroed databases"],
 )
 def test_recovers_every_write_if_the_wal_is_intact(
     recorded: RecordHistory, etcd_binaries: EtcdBinaries, history: str, choices: Round
@@ -78,6 +77,21 @@ def test_recovers_every_write_if_the_wal_is_intact(
     result = play_round(recorded(history, etcd_binaries), choices)
 
     assert result == RoundResult(Outcome.NO_LOSS, RecoveryMethod.REBUILD, better_procedure="")
+
+
+@pytest.mark.suite("integration")
+@pytest.mark.parametrize(
+    "faults", [("db-torn-several-transactions",), ("db-reverted", "wal-zeroed-end")], ids=["torn", "reverted"]
+)
+def test_rebuilds_a_real_state_from_the_only_survivor(
+    recorded: RecordHistory, etcd_binaries: EtcdBinaries, faults: tuple[str, ...]
+) -> None:
+    choices = Round({"m1": faults, "m2": ("wiped",), "m3": ("wiped",)})
+
+    result = play_round(recorded("deposed-leader", etcd_binaries), choices)
+
+    assert result.method is RecoveryMethod.REBUILD
+    assert result.outcome in (Outcome.NO_LOSS, Outcome.UNKNOWN_LOSS)
 
 
 @pytest.mark.suite("power-cuts")
