@@ -260,12 +260,12 @@ def test_download_reports_an_unknown_loss_if_the_wal_is_destroyed(cli: CommandLi
     assert "unknown" in document["warnings"][0]
 
 
-def test_download_counts_the_missing_writes_if_etcd_is_not_installed(member: Member, tmp_path: Path) -> None:
+def test_import_counts_the_missing_writes_if_etcd_is_not_installed(member: Member, tmp_path: Path) -> None:
     member.revert_database()
 
-    document = download(CommandLine(tmp_path), member.directory).document
+    imported = import_file(CommandLine(tmp_path), member.directory)
 
-    assert document["member_data"]["missing_writes"] == KEYS - OLD_KEYS
+    assert imported["member_data"]["missing_writes"] == KEYS - OLD_KEYS
 
 
 def test_download_writes_no_file_without_a_complete_state(cli: CommandLine, member: Member) -> None:

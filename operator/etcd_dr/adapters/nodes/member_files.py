@@ -41,7 +41,7 @@ from etcd_dr.domain.members.member_records import (
     v2_requests,
     wal_files_after,
 )
-from etcd_dr.domain.wal_replay.cluster_records import ClusterRecords
+from etcd_dr.domain.wal_replay.cluster_records import LoggedCluster
 from etcd_dr.domain.wal_replay.raft_log import RaftLog
 from etcd_dr.domain.write_ahead_log import (
     WAL_HEAD_BYTES,
@@ -134,7 +134,7 @@ def read_member_list(files: MemberFiles) -> Sequence[Member]:
         with suppress(PeekFailed):
             if members := files.database(previous_transaction=previous_transaction).members:
                 return members
-    cluster = ClusterRecords()
+    cluster = LoggedCluster()
     log = RaftLog(filter(is_first_wal, files.logs), files.read)
     if (section := log.layout(since_index=0).section_at(0)) is not None:
         cluster.apply(log.entries(section, after=0, up_to=section.commit_index))

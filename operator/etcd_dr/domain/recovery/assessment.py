@@ -36,6 +36,8 @@ from etcd_dr.domain.wal_replay.result import WalReplay
 from etcd_dr.errors import AccessDenied, TlsRefused
 from etcd_dr.hints import ShellCommand, hint
 
+_MAX_BYTES_TO_CHECK_BEFORE_START = 256 << 20
+
 
 class UserDeclaration(StrEnum):
     """The user-declared state (`--assume-lost` or `--assume-intact`) of a member that cannot be inspected."""
@@ -285,6 +287,11 @@ class MemberAssessment:
         return (self.is_live or self.has_data) and not is_foreign_or_wiped
 
 
+def _has_readable_files(member: MemberAssessment) -> bool:
+    data = member.data
+    return not (member.is_live or data is None or data.is_empty or data.is_unused or data.has_deleted_open_files)
+
+
 def _shows_running_etcd(endpoint: EndpointObservation) -> bool:
     return endpoint.status.failure_code in (AccessDenied.code, TlsRefused.code) or is_leaderless(endpoint)
 
@@ -480,21 +487,20 @@ class Assessment:
 
     @property
     def members_to_replay(self) -> tuple[MemberAssessment, ...]:
-        """The stopped members whose files may have the only copy of some writes.
+        """The stopped members whose files must be examined in full before a recovery relies on them or replaces them."""
+        return tuple(member for member in self.members if _has_readable_files(member) and self._needs_replay(member))
 
-        If the other members can serve, these are the members with an unreadable database. Only their data shows whether
-        they share the history of the others.
-        """
-        has_all_writes = self.regression is None and (self.has_quorum or not self.foreign_members)
-        can_serve = self.quorum in (QuorumStatus.HELD, QuorumStatus.MAY_RETURN) and has_all_writes
-        members = []
-        for member in self.members:
-            data = member.data
-            if member.is_live or data is None or data.is_empty or data.is_unused or data.has_deleted_open_files:
-                continue
-            if not can_serve or (member.verdict is MemberVerdict.DAMAGED and member.revision is None):
-                members.append(member)
-        return tuple(members)
+    def _needs_replay(self, member: MemberAssessment) -> bool:
+        if self.quorum not in (QuorumStatus.HELD, QuorumStatus.MAY_RETURN) or self.regression is not None:
+            return True
+        if member.verdict is MemberVerdict.DAMAGED and member.revision is None:
+            return True  # Only its data shows whether the member shares the history of the others.
+        if self.has_quorum:
+            return False
+        # etcd can start from a torn database, and then serves wrong data. Several members reveal that by their hashes
+        # after the start, so large databases are not copied during the outage.
+        is_small = self.largest_database_bytes <= _MAX_BYTES_TO_CHECK_BEFORE_START
+        return is_small or len(self.voters) == 1 or bool(self.foreign_members)
 
     def peer_logs(self, member: MemberAssessment) -> dict[int, WalPosition]:
         """Return the WAL positions of the other members that share the member's Raft log, by member ID."""

@@ -37,7 +37,7 @@ def is_data_request(entry: RaftEntry) -> bool:
 
 
 @dataclass(slots=True)
-class ClusterRecords:
+class LoggedCluster:
     members: dict[int, Member] = field(default_factory=dict)
     removed_ids: set[int] = field(default_factory=set)
     version: str | None = None

@@ -16,17 +16,17 @@ from collections.abc import Collection, Iterable, Mapping
 
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.wal_position import WalPosition
-from etcd_dr.domain.wal_replay.raft_log import EntryId, LogSection
+from etcd_dr.domain.wal_replay.raft_log import EntryId, WalSection
 
 
-def committed_index(section: LogSection, *, committed: Iterable[EntryId], peers: Iterable[WalPosition]) -> int:
+def committed_index(section: WalSection, *, committed: Iterable[EntryId], peers: Iterable[WalPosition]) -> int:
     """Return the last index of a section that is known to be committed."""
     by_peers = (min(peer.commit_index, _shared_index(section, peer)) for peer in peers)
     return max(section.commit_index, *map(section.shared_index, committed), *by_peers, 0)
 
 
 def majority_index(
-    section: LogSection, *, member_id: int | None, voter_ids: Collection[int], peers: Mapping[int, WalPosition]
+    section: WalSection, *, member_id: int | None, voter_ids: Collection[int], peers: Mapping[int, WalPosition]
 ) -> int:
     """Return the last index of a section that a majority of the voters have. `peers` is keyed by member ID."""
     other_voters = (peer for peer_id, peer in peers.items() if peer_id in voter_ids and peer_id != member_id)
@@ -37,5 +37,5 @@ def majority_index(
     return sorted(indexes)[-needed] if voter_ids and len(indexes) >= needed else 0
 
 
-def _shared_index(section: LogSection, peer: WalPosition) -> int:
+def _shared_index(section: WalSection, peer: WalPosition) -> int:
     return 0 if peer.last_term is None else section.shared_index(EntryId(peer.last_term, peer.last_index))

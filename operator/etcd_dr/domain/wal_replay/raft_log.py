@@ -76,7 +76,7 @@ class _Fragment:
 
 
 @dataclass(slots=True)
-class LogSection:
+class WalSection:
     """The entries after `start_index`, without a gap. `commit_index` is the highest that the section records."""
 
     start_index: int
@@ -117,7 +117,7 @@ class LogSection:
 class LogLayout:
     """The sections of a log, oldest first. `problem` is set if entries may be missing after the last section."""
 
-    sections: list[LogSection] = field(default_factory=list)
+    sections: list[WalSection] = field(default_factory=list)
     member_id: int | None = None
     problem: str = ""
 
@@ -125,7 +125,7 @@ class LogLayout:
     def last_index(self) -> int:
         return self.sections[-1].last_index if self.sections else 0
 
-    def section_at(self, applied_index: int) -> LogSection | None:
+    def section_at(self, applied_index: int) -> WalSection | None:
         return next((section for section in reversed(self.sections) if section.covers(applied_index)), None)
 
 
@@ -151,7 +151,7 @@ class RaftLog:
                 break
         return layout
 
-    def entries(self, section: LogSection, *, after: int, up_to: int) -> Iterator[RaftEntry]:
+    def entries(self, section: WalSection, *, after: int, up_to: int) -> Iterator[RaftEntry]:
         for run in section.runs:
             if run.last <= after or run.first > up_to:
                 continue
@@ -277,7 +277,7 @@ class _Assembler:
 
     def __init__(self) -> None:
         self.layout = LogLayout()
-        self._current: LogSection | None = None
+        self._current: WalSection | None = None
         self._last_checksum: int | None = None
         self._is_interrupted = False
 
@@ -306,14 +306,14 @@ class _Assembler:
     def _add_run(self, run: _Run) -> None:
         current = self._current
         if current is None or not self._continues(current, run):
-            current = self._start_section(LogSection(run.first - 1))
+            current = self._start_section(WalSection(run.first - 1))
         elif run.first <= current.last_index:
             current.truncate(before=run.first)
         current.runs.append(run)
         self._is_interrupted = False
         self.layout.problem = ""
 
-    def _continues(self, section: LogSection, run: _Run) -> bool:
+    def _continues(self, section: WalSection, run: _Run) -> bool:
         if not section.covers(run.first - 1):
             return False
         if not self._is_interrupted:
@@ -336,10 +336,10 @@ class _Assembler:
                 current.commit_index = max(current.commit_index, snapshot.index)
                 return
             self.layout.sections.pop()
-        self._start_section(LogSection(snapshot.index, snapshot.index, start_term=snapshot.term))
+        self._start_section(WalSection(snapshot.index, snapshot.index, start_term=snapshot.term))
         self._is_interrupted = False
 
-    def _start_section(self, section: LogSection) -> LogSection:
+    def _start_section(self, section: WalSection) -> WalSection:
         earlier = [other for other in self.layout.sections if other.start_index < section.start_index]
         for other in earlier:
             other.truncate(before=section.start_index + 1)

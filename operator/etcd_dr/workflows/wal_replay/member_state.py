@@ -31,10 +31,10 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.member_records import SNAPSHOT_NAME
 from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
 from etcd_dr.domain.wal_position import WalPosition
-from etcd_dr.domain.wal_replay.cluster_records import ClusterRecords, is_data_request
+from etcd_dr.domain.wal_replay.cluster_records import LoggedCluster, is_data_request
 from etcd_dr.domain.wal_replay.commitment import committed_index, majority_index
 from etcd_dr.domain.wal_replay.log_match import COMPARED_ENTRIES, COMPARED_RECORDS, ComparedRecord, LogMatch, match_log
-from etcd_dr.domain.wal_replay.raft_log import EntryId, LogSection, RaftLog
+from etcd_dr.domain.wal_replay.raft_log import EntryId, RaftLog, WalSection
 from etcd_dr.domain.wal_replay.result import BaseState, WalReplay
 from etcd_dr.domain.write_ahead_log import WalUnreadable, is_first_wal
 from etcd_dr.errors import (
@@ -52,8 +52,8 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.programs import LogReplayer
 
 _MAX_STORED_BASES = 3
-_REPLAY_MARGIN_BYTES = 256 << 20
-"""The space for the WAL files of the temporary member, and of a real member on the same disk."""
+_REPLAY_MARGIN_BYTES = 140_000_000
+"""The space for the two WAL files that the temporary member preallocates."""
 _KEEPS_LAST_DELETION = EtcdVersion(3, 5, 16)
 """Since this version, a compaction keeps a tombstone at the compacted revision."""
 _READ_ERRORS = (NodeFault, FileUnreadable)
@@ -147,11 +147,11 @@ class _Base:
     def revision(self) -> int:
         return self.status.current_revision if self.status is not None else INITIAL_REVISION
 
-    def cluster_records(self) -> ClusterRecords:
+    def cluster_records(self) -> LoggedCluster:
         if self.status is None:
-            return ClusterRecords()
+            return LoggedCluster()
         members = {member.id: member for member in self.status.stored_members().corrected}
-        return ClusterRecords(members, set(self.status.removed_member_ids), self.status.cluster_version)
+        return LoggedCluster(members, set(self.status.removed_member_ids), self.status.cluster_version)
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,7 +160,7 @@ class _Route:
 
     base: _Base
     match: LogMatch
-    section: LogSection | None
+    section: WalSection | None
     last_index: int
 
     @property
@@ -256,7 +256,7 @@ class _StateBuilder:
         layout = self._log.layout()
         if not layout.sections or layout.sections[-1].start_index <= reached > 0:
             return []
-        stored = (base for base in self._evidence.snapshots if reached < base.applied_index < layout.last_index)
+        stored = (base for base in self._evidence.snapshots if reached < base.applied_index <= layout.last_index)
         covered = (base for base in stored if self._section_at(base.applied_index) is not None)
         for snapshot in islice(covered, _MAX_STORED_BASES):
             path = self._directory / "stored.db"
@@ -289,12 +289,12 @@ class _StateBuilder:
             return _Route(base, match, None, base.index)
         return None
 
-    def _section_at(self, index: int) -> LogSection | None:
+    def _section_at(self, index: int) -> WalSection | None:
         if not index and not any(map(is_first_wal, self._source.file_names)):
             return None
         return self._log.layout(since_index=max(0, index - COMPARED_ENTRIES)).section_at(index)
 
-    def _match(self, base: _Base, section: LogSection | None) -> LogMatch:
+    def _match(self, base: _Base, section: WalSection | None) -> LogMatch:
         if base.path is None or base.status is None:
             return LogMatch()
         records = list(map(ComparedRecord.of, islice(iter_all_versions(base.path), COMPARED_RECORDS)))
@@ -309,7 +309,7 @@ class _StateBuilder:
             keeps_last_deletion=version is not None and version >= _KEEPS_LAST_DELETION,
         )
 
-    def _replayable_index(self, section: LogSection, base: _Base) -> int:
+    def _replayable_index(self, section: WalSection, base: _Base) -> int:
         peers = self._evidence.peers
         known = [*self._applied, *self._evidence.committed]
         committed = committed_index(section, committed=known, peers=peers.values())
@@ -324,10 +324,10 @@ class _StateBuilder:
 
     # Building the result
 
-    def _has_requests(self, section: LogSection, route: _Route) -> bool:
+    def _has_requests(self, section: WalSection, route: _Route) -> bool:
         return any(map(is_data_request, self._log.entries(section, after=route.base.index, up_to=route.last_index)))
 
-    def _replay(self, section: LogSection, route: _Route) -> tuple[Path, DatabaseStatus]:
+    def _replay(self, section: WalSection, route: _Route) -> tuple[Path, DatabaseStatus]:
         base = route.base
         self._require_disk_space(base)
         cluster = base.cluster_records()
@@ -364,8 +364,9 @@ class _StateBuilder:
             )
 
     def _without_replay(self, routes: Sequence[_Route]) -> MemberState:
-        own = (route for route in routes if route.base.kind is not BaseState.SNAPSHOT)
-        usable = [route for route in own if route.base.status is not None]
+        # After a failed replay, a snapshot alone is no more than a restore would give.
+        bases = (route for route in routes if route.base.kind is not BaseState.SNAPSHOT or not self._obstacles)
+        usable = [route for route in bases if route.base.status is not None]
         route = max(usable, key=lambda route: (not route.match.conflict, route.base.index), default=None)
         if route is not None and route.base.status is not None and (path := self._select(route.base)) is not None:
             return self._describe(route, path, route.base.status)
@@ -442,7 +443,7 @@ class _StateBuilder:
             self._damage = f"the database is damaged: {problem}"
 
 
-def _write_cluster_records(path: Path, cluster: ClusterRecords, applied: EntryId) -> None:
+def _write_cluster_records(path: Path, cluster: LoggedCluster, applied: EntryId) -> None:
     """Replace the temporary members and Raft state of a replayed database with those of the real cluster."""
     from etcd_dr.boltdb.extending import extend_database  # noqa: PLC0415 - loads numpy
     from etcd_dr.boltdb.records import NewRecords  # noqa: PLC0415 - loads numpy

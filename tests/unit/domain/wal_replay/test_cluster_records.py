@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from etcd_dr.domain.wal_replay.cluster_records import ClusterRecords, is_data_request
+from etcd_dr.domain.wal_replay.cluster_records import LoggedCluster, is_data_request
 from etcd_dr.domain.wal_replay.raft_log import RaftEntry
 from fakes.member_log import bytes_field, put, varint_field
 
@@ -16,8 +16,8 @@ def conf_change(kind: int, member_id: int, **context: object) -> RaftEntry:
     return RaftEntry(1, True, data)
 
 
-def records_after(*entries: RaftEntry) -> ClusterRecords:
-    records = ClusterRecords()
+def records_after(*entries: RaftEntry) -> LoggedCluster:
+    records = LoggedCluster()
     records.apply([conf_change(ADD, 1, peerURLs=["https://a"]), *entries])
     return records
 

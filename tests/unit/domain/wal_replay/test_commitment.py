@@ -6,12 +6,12 @@ import pytest
 
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.domain.wal_replay.commitment import committed_index, majority_index
-from etcd_dr.domain.wal_replay.raft_log import EntryId, LogSection
+from etcd_dr.domain.wal_replay.raft_log import EntryId, WalSection
 from fakes.raft_wal import RaftWal
 
 
 @pytest.fixture
-def section() -> LogSection:
+def section() -> WalSection:
     """Ten entries of term 2, of which the member knows five to be committed."""
     wal = RaftWal()
     wal.append(10)
@@ -31,7 +31,7 @@ def section() -> LogSection:
     ],
 )
 def test_committed_index(
-    section: LogSection, committed: list[EntryId], peers: list[WalPosition], expected: int
+    section: WalSection, committed: list[EntryId], peers: list[WalPosition], expected: int
 ) -> None:
     assert committed_index(section, committed=committed, peers=peers) == expected
 
@@ -49,6 +49,6 @@ def test_committed_index(
     ],
 )
 def test_majority_index(
-    section: LogSection, voter_ids: list[int], peers: dict[int, WalPosition], expected: int
+    section: WalSection, voter_ids: list[int], peers: dict[int, WalPosition], expected: int
 ) -> None:
     assert majority_index(section, member_id=1, voter_ids=voter_ids, peers=peers) == expected

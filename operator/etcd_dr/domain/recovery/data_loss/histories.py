@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.cluster import format_etcd_id, quorum_size
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS, Loss, with_missing_data
 from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
@@ -185,9 +185,20 @@ def existing_cluster_loss(loss: Loss, assessment: Assessment) -> Loss:
     additional = "" if loss == NO_LOSS else f". Additional loss: {loss.text}"
     if others := _diverged_histories(assessment):
         return Loss(text=f"the conflicting data of {' and '.join(map(str, others))}{additional}")
+    if cause := _describe_incomplete_wals(assessment):
+        return Loss(text=f"unknown, because {cause}{additional}")
     if names := ", ".join(member.name for member in assessment.members if member.has_unknown_history):
         return Loss(
             text=f"unknown, because the data on {names} could not be compared with the other members. No data is lost "
             f"unless members were bootstrapped again or continue from an old copy of their data{additional}"
         )
     return loss
+
+
+def _describe_incomplete_wals(assessment: Assessment) -> str:
+    """Describe a damaged WAL, unless the members with an intact WAL have a quorum and therefore every write."""
+    problems = {m.name: m.readable_wal.problem for m in assessment.voters if m.readable_wal and m.readable_wal.problem}
+    intact = [m for m in assessment.voters if m.verdict.may_vote_again and m.name not in problems]
+    if assessment.has_quorum or len(intact) >= quorum_size(len(assessment.voters)):
+        return ""
+    return next((f"the WAL of {name} is incomplete ({problem})" for name, problem in problems.items()), "")

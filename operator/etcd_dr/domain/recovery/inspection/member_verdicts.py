@@ -363,6 +363,7 @@ class _MemberEvaluator:
         cluster = self._cluster
         location = f"{state.name}: {data.directory}"
         damage = find_damage(findings)
+        is_unreplayed = self._row.replay is None or self._row.replay.can_be_retried
         if None not in (data.cluster_id, cluster.cluster_id) and data.cluster_id != cluster.cluster_id:
             self._mark_id_mismatch(data.cluster_id or 0, f"{location} belongs to")
         elif ahead_evidence := cluster.detect_data_ahead_of_quorum(state, data):
@@ -372,7 +373,7 @@ class _MemberEvaluator:
             self._mark_foreign(f"{location} predates the data of the running cluster. {rebootstrap_evidence}")
         elif membership_problem := self._find_membership_problem(data, findings):
             self._mark_damaged(membership_problem)
-        elif damage is None and not cluster.has_quorum and has_only_wal(data) and self._row.replay is None:
+        elif damage is None and not cluster.has_quorum and has_only_wal(data) and is_unreplayed:
             self._verdict = MemberVerdict.DOWN
             self._evidence.append(
                 f"{location} has a WAL but no database. At startup, etcd tries to recreate the database from the WAL"

@@ -50,7 +50,7 @@ def _uses_doubtful_data(candidate: Candidate, situation: RecoverySituation) -> b
         if source.is_disputed or source.snapshot_match is ClusterMatch.DIFFERENT:
             return True
         if source in assessment.foreign_members:
-            return source.is_rebootstrapped
+            return source.is_rebootstrapped or (source.replay is not None and bool(source.replay.wal.problem))
         if assessment.regression is not None and source.name in assessment.regression.survivors:
             return False
     return assessment.regression is not None or any(member.predates_rebootstrap for member in assessment.members)

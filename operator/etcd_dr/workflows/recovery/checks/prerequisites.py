@@ -43,7 +43,9 @@ def check_prerequisites(selection: Selection, request: RestoreRequest, checks: C
         checks.add(warning_check("nodes", str(session.node_error), session.node_error.next_step))
     elif assessment.server is None:
         checks.add(*_check_node_access(selection), _check_etcd_api(assessment))
-    if request.is_dry_run and not assessment.has_quorum:  # Otherwise, the plan shows these warnings.
+    if (
+        request.is_dry_run and method.method.chooses_data and not assessment.has_quorum
+    ):  # Otherwise, the plan shows these warnings.
         checks.add(
             *(warning_check("member data", problem) for problem in map(replay_problem, assessment.members) if problem)
         )
