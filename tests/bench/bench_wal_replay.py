@@ -1,7 +1,7 @@
 """Compares the search for an intact state of a torn database with the verification of the same file.
 
-A real member writes the database, and is killed after one more write. The last leaf of that transaction is then zeroed,
-so the search has to read both transactions completely. Each round runs these commands, each in a new process:
+A real member writes the database, and is killed after one more write. The last leaf of that transaction is then zeroed.
+Each round runs these commands, each in a new process:
 
 - verify: `etcd-dr snapshot status` on the intact file.
 - search: finds the previous transaction, reads the WAL and compares the two. The file is hard-linked instead of copied,
@@ -21,6 +21,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
@@ -30,9 +31,12 @@ from bench.etcd_files import BENCH_DIRECTORY, SMALLEST, Dataset, fill, running_e
 from bench.private_memory import PrivateMemory
 from bench.programs import PROGRAM, precompile
 from bench.rounds import alternate, format_ratio, format_spread
+from etcd_dr.domain.protobuf import encode_field
 from real.peers.local_cluster import preferred_etcd_binaries
 
 DATASET = Dataset("1.1M-1KB", 1_100_000, 1024)
+SINGLE_PUTS = 30_000
+"""Half a WAL file of small entries, which take longer to read than the large transactions of `fill`."""
 LAST_KEY = "/the-last-write"
 PAGE_BYTES = 4096
 
@@ -41,9 +45,6 @@ import os, sys, tempfile
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
-from etcd_dr.adapters.etcd_programs import InstalledPrograms
-from etcd_dr.adapters.log_replayer import EtcdLogReplayer
-from etcd_dr.adapters.restorer import EtcdutlRestorer
 from etcd_dr.domain.wal_replay.result import BaseState
 from etcd_dr.workflows.wal_replay.local_files import copy_database, find_local_member
 from etcd_dr.workflows.wal_replay.member_state import MemberFileAccess, OtherEvidence, build_member_state
@@ -51,18 +52,29 @@ from fakes.context import fake_context
 
 member, tools, mode = Path(sys.argv[1]), Path(sys.argv[2]), sys.argv[3]
 context = fake_context()
-programs = InstalledPrograms([tools], search_path="")
-replayer = EtcdLogReplayer(programs, EtcdutlRestorer(programs))
 log = find_local_member(member).log
 files = MemberFileAccess(lambda path: copy_database(member / "snap/db", context, path), log.file_names, log.read_wal)
 if mode == "search":
     files = replace(files, copy_database=lambda path: os.link(member / "snap/db", path))
     replayer = SimpleNamespace(replay=lambda *_, **__: sys.exit(0))
+else:
+    from etcd_dr.adapters.etcd_programs import InstalledPrograms
+    from etcd_dr.adapters.log_replayer import EtcdLogReplayer
+    from etcd_dr.adapters.restorer import EtcdutlRestorer
+    programs = InstalledPrograms([tools], search_path="")
+    replayer = EtcdLogReplayer(programs, EtcdutlRestorer(programs))
 with tempfile.TemporaryDirectory(dir=member.parent) as directory:
     dependencies = SimpleNamespace(context=context, replayer=replayer)
     replay = build_member_state(files, OtherEvidence(), directory=Path(directory), dependencies=dependencies).replay
 assert mode != "search" and (replay.base, replay.added_revisions) == (BaseState.PREVIOUS_TRANSACTION, 1), replay
 """
+
+
+def put_singly(channel: grpc.Channel, count: int) -> None:
+    put = channel.unary_unary("/etcdserverpb.KV/Put")
+    requests = (encode_field(1, b"/single/%d" % number) + encode_field(2, os.urandom(1024)) for number in range(count))
+    with ThreadPoolExecutor(16) as pool:
+        list(pool.map(put, requests))
 
 
 def write_member(dataset: Dataset, tools: Path, directory: Path) -> Path:
@@ -71,6 +83,7 @@ def write_member(dataset: Dataset, tools: Path, directory: Path) -> Path:
     with running_etcd(tools, directory) as endpoint:
         with grpc.insecure_channel(endpoint, options=[("grpc.max_send_message_length", -1)]) as channel:
             fill(channel, dataset)
+            put_singly(channel, min(SINGLE_PUTS, dataset.key_count))
         for key in ("/the-write-before", LAST_KEY):
             time.sleep(2)  # etcd commits every 100 ms.
             put = [tools / "etcdctl", f"--endpoints={endpoint}", "put", key, "x"]

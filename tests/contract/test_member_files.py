@@ -99,6 +99,7 @@ class MemberFilesContract:
             read = files.read(name)
             assert read.ljust(len(content), b"\0") == content
             assert 0 < len(read) <= len(content) - 3_000_000
+            assert b"".join(files.read_chunks(name)) == content
         with contextlib.suppress(PeekFailed):  # Talos cannot seek, so the database is read from etcd instead
             assert files.database().versions == StoredVersions(cluster="3.5.0")
         files.find_v2_markers(files.logs)

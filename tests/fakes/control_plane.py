@@ -21,7 +21,7 @@ from __future__ import annotations
 import hashlib
 import io
 import tarfile
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from pathlib import Path
@@ -95,6 +95,9 @@ class FakeMemberFiles:
 
     def read(self, name: str, *, limit_bytes: int | None = None) -> bytes:
         return self._files[name][:limit_bytes]
+
+    def read_chunks(self, name: str) -> Iterator[bytes]:
+        yield self._files[name]
 
 
 class FakeNode:

@@ -19,6 +19,7 @@ import re
 import struct
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from mmap import mmap
 from typing import NamedTuple
 
 from crc32c import crc32c
@@ -39,11 +40,12 @@ _RECORD_START = re.compile(rb"\0\0\0[\0\x81-\x87]\x08[\x01-\x05]\x10")
 """Matches the upper half of a frame's length, followed by the record's type and the tag of its checksum."""
 
 
+WalBytes = bytes | mmap
 FieldSpan = tuple[int, int, int]
 """A protobuf field as `(number, start, end)` if it is length-delimited, or `(number, value, -1)` if it is a varint."""
 
 
-def read_varint_at(raw: bytes, offset: int) -> tuple[int, int]:
+def read_varint_at(raw: WalBytes, offset: int) -> tuple[int, int]:
     """Decode the unsigned varint at `offset`, and return its value and the next offset.
 
     Raises IndexError if the varint is truncated, and MalformedProtobuf if it is too long.
@@ -62,7 +64,7 @@ def read_varint_at(raw: bytes, offset: int) -> tuple[int, int]:
     raise MalformedProtobuf(f"unterminated varint before byte {offset}")
 
 
-def locate_fields(raw: bytes, offset: int, end: int) -> list[FieldSpan]:
+def locate_fields(raw: WalBytes, offset: int, end: int) -> list[FieldSpan]:
     """Locate the fields of the protobuf message in `raw[offset:end]` without copying them.
 
     This function exists because the general parser in `domain/protobuf.py` is too slow for a 300 MB log. Raises
@@ -159,7 +161,7 @@ WalRecord = tuple[int, int, int, int, int]
 """A record's type, the start and end offsets of its data, and the `WalCursor` fields of the next record."""
 
 
-def iter_wal_records(raw: bytes, cursor: WalCursor = WalCursor()) -> Iterator[WalRecord]:  # noqa: B008 - immutable
+def iter_wal_records(raw: WalBytes, cursor: WalCursor = WalCursor()) -> Iterator[WalRecord]:  # noqa: B008 - immutable
     """Yield the verified records up to the first empty frame. Raises InvalidWalRecord at the first damaged record."""
     offset, checksum = cursor
     view = memoryview(raw)
@@ -181,7 +183,7 @@ def iter_wal_records(raw: bytes, cursor: WalCursor = WalCursor()) -> Iterator[Wa
         yield kind, data_start, data_end, offset, checksum
 
 
-def find_intact_record(raw: bytes, *, after: int) -> WalCursor | None:
+def find_intact_record(raw: WalBytes, *, after: int) -> WalCursor | None:
     """Return the first record after a damaged offset that matches the checksum stored in the record before it."""
     for match in _RECORD_START.finditer(raw, after + _LENGTH.size):
         start = match.start() + _LENGTH.size // 2
@@ -220,7 +222,7 @@ def _frame_end(frame: int, start: int) -> int:
     return start + (frame & _SIZE_MASK) + ((frame >> 56) & 7 if frame >> 63 else 0)
 
 
-def _parse_record(raw: bytes, start: int, end: int) -> tuple[int, int, int, int]:
+def _parse_record(raw: WalBytes, start: int, end: int) -> tuple[int, int, int, int]:
     """Return a record's type, its checksum, and the start and end offsets of its data."""
     if raw[start] == 0x08 and raw[start + 2] == 0x10:  # Fast path for the field order that etcd writes.
         stored_crc, offset = read_varint_at(raw, start + 3)

@@ -29,7 +29,7 @@ Talos has no shell, so it has separate protocols (see `ports/talos.py`).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
@@ -66,6 +66,9 @@ class MemberFiles(Protocol):
 
     def read(self, name: str, *, limit_bytes: int | None = None) -> bytes:
         """Return up to `limit_bytes` of a file. The preallocated space at the end of a WAL file is omitted."""
+
+    def read_chunks(self, name: str) -> Iterator[bytes]:
+        """Yield a complete file, including any data after a block of zeros."""
 
     def find_v2_markers(self, names: Sequence[str]) -> Mapping[str, int | None]:
         """Search WAL files for `V2_MARKERS`, and return the offset of the last match in each file.

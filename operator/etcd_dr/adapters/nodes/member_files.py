@@ -64,7 +64,7 @@ _MAX_REQUESTS = 5
 _MAX_PEEK_ATTEMPTS = 12
 T = TypeVar("T")
 _BLOCK_BYTES = 1024
-_CHUNK_BLOCKS = (16, 240, 1024)
+_CHUNK_BLOCKS = (16, 240)
 """The sizes of successive reads from a WAL file, in 64 KiB blocks.
 
 The first read is small because the newest WAL file may be mostly empty. The last size is used for all remaining reads.
@@ -275,7 +275,7 @@ class ShellMemberFiles:
         if limit_bytes is not None:
             return self._read(scripts.READ_HEAD, name, str(limit_bytes))
         return (
-            read_written_wal(self._read_chunks(name)) if name.endswith(".wal") else self._read(scripts.READ_FILE, name)
+            read_written_wal(self.read_chunks(name)) if name.endswith(".wal") else self._read(scripts.READ_FILE, name)
         )
 
     def find_v2_markers(self, names: Sequence[str]) -> Mapping[str, int | None]:
@@ -290,7 +290,7 @@ class ShellMemberFiles:
             offsets_by_path[path] = int(offset) if offset.isdigit() else None
         return {name: offsets_by_path[path] for name in names if (path := self._path(name)) in offsets_by_path}
 
-    def _read_chunks(self, name: str) -> Iterator[bytes]:
+    def read_chunks(self, name: str) -> Iterator[bytes]:
         first = 0
         for count in chain(_CHUNK_BLOCKS, repeat(_CHUNK_BLOCKS[-1])):
             chunk = self._read(_READ_CHUNK, name, str(first), str(count))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from pathlib import Path
 
 import click
@@ -35,6 +34,7 @@ from etcd_dr.domain.snapshots.selection import parse_time_selector
 from etcd_dr.domain.text import format_count, format_size, format_timestamp
 from etcd_dr.errors import TimeUnknown, UsageError
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.copies.sync import StoreSync
 from etcd_dr.workflows.external_backups.import_batch import ImportBatchOutcome, import_batch
 from etcd_dr.workflows.external_backups.import_file import (
@@ -104,9 +104,10 @@ def import_(
         request = ImportRequest(
             whoami(), taken_at=taken_at, platform=platform, labels=labels, wal_dir=wal_directory(invocation)
         )
-        main = replace(access, archive=access.archive.without_copies)
         with suggest_copies(access.target):
-            toolset = main.toolset.with_identities()
+            toolset = ConfiguredToolset(
+                access.target, access.context, access.archive.without_copies, environ=invocation.environment
+            ).with_identities()
             batch = import_batch(files or (), stored_object or (), request, dependencies=toolset)
         syncs = copy_between_stores(invocation, access) if batch.imported and not no_copy else []
         raise_if_copying_was_cancelled(syncs)

@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from etcd_dr.domain.cluster import compute_member_id, format_etcd_id, quorum_size
+from etcd_dr.domain.database import INITIAL_REVISION
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.pods.assessment import find_statefulset
 from etcd_dr.domain.pods.reports import statefulset_report
@@ -35,7 +36,7 @@ from etcd_dr.domain.recovery.planning.platform import RESERVE_SUMMARY
 from etcd_dr.domain.recovery.planning.situation import RecoverySituation
 from etcd_dr.domain.recovery.planning.start_and_repair import IMMEDIATE_SNAPSHOT_REASON, startable_members
 from etcd_dr.domain.recovery.planning.step_list import StepList
-from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION, revision_of, written_range
+from etcd_dr.domain.snapshots.revision_bump import revision_of, written_range
 from etcd_dr.domain.text import format_count, format_timestamp, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 

@@ -21,7 +21,7 @@ from pydantic.json_schema import SkipJsonSchema
 
 from etcd_dr.domain.clients.impact import ClientImpact
 from etcd_dr.domain.cluster import format_etcd_id
-from etcd_dr.domain.database import DatabasePeek
+from etcd_dr.domain.database import INITIAL_REVISION, DatabasePeek
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.etcd import DataState
@@ -39,7 +39,6 @@ from etcd_dr.domain.recovery.data_loss.losses import RecoveryRecord
 from etcd_dr.domain.recovery.steps import ProtectWorkloads
 from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
-from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.hints import ShellCommand, hint_commands
 

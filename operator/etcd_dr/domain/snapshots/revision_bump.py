@@ -25,9 +25,9 @@ from math import ceil
 from typing import NamedTuple
 
 from etcd_dr.domain.clock_skew import is_in_future
+from etcd_dr.domain.database import INITIAL_REVISION
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
-INITIAL_REVISION = 1
 MIN_BUMP = 1_000_000
 SAFETY_FACTOR = 10
 _MIN_WRITE_RATE = 100.0

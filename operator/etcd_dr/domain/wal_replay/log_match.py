@@ -16,8 +16,7 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
-from etcd_dr.domain.database import DatabaseStatus, KeyVersion
-from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
+from etcd_dr.domain.database import INITIAL_REVISION, DatabaseStatus, KeyVersion
 from etcd_dr.domain.wal_replay.cluster_records import is_data_request
 from etcd_dr.domain.wal_replay.raft_log import RaftEntry
 from etcd_dr.domain.wal_requests import (
@@ -32,6 +31,7 @@ from etcd_dr.domain.wal_requests import (
 from etcd_dr.domain.write_ahead_log import locate_fields
 
 COMPARED_ENTRIES = 5000
+COMPARED_BYTES = 16 << 20
 COMPARED_RECORDS = 2000
 _MAX_IDLE_WRITES = 100
 """How many writes may have had no effect before a log without the database's last write counts as unrelated."""

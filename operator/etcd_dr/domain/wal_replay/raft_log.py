@@ -20,6 +20,7 @@ from etcd_dr.domain.write_ahead_log import (
     SNAPSHOT_RECORD,
     STATE_RECORD,
     InvalidWalRecord,
+    WalBytes,
     WalCursor,
     WalUnreadable,
     find_intact_record,
@@ -30,7 +31,9 @@ from etcd_dr.domain.write_ahead_log import (
 _FULL_FILE_BYTES = 64_000_000
 """The size at which etcd starts the next file (wal/wal.go, SegmentSizeBytes)."""
 _MAX_RUN_ENTRIES = 1000
-"""Limits the entries that must be parsed to reach a given index."""
+_MAX_RUN_BYTES = 1 << 20
+"""These two limit what must be parsed to reach a given index."""
+_ZEROS = bytes(1 << 16)
 _MAX_LISTED_ENTRIES = 20_000
 
 
@@ -58,7 +61,8 @@ class _Run:
     last: int
     file: str
     cursor: WalCursor
-    has_requests: bool
+    has_requests: bool = False
+    size_bytes: int = 0
 
 
 @dataclass(slots=True)
@@ -132,10 +136,10 @@ class LogLayout:
 class RaftLog:
     """Reads WAL files on demand, so that a recent database needs only the newest of them.
 
-    `read_file` returns a complete file, or raises WalUnreadable. At most two files are kept in memory.
+    `read_file` returns a complete file, or raises WalUnreadable. At most two of its results are kept.
     """
 
-    def __init__(self, names: Iterable[str], read_file: Callable[[str], bytes]) -> None:
+    def __init__(self, names: Iterable[str], read_file: Callable[[str], WalBytes]) -> None:
         self._names = sorted(filter(is_wal_name, names))
         self._read_file = lru_cache(maxsize=2)(read_file)
         self._fragments: dict[str, list[_Fragment]] = {}
@@ -150,6 +154,18 @@ class RaftLog:
             if any(section.runs for section in layout.sections):
                 break
         return layout
+
+    def index_before(self, index: int, *, count: int, size_bytes: int) -> int:
+        """Return the index that is `count` entries or about `size_bytes` before another, whichever is nearer."""
+        oldest = max(0, index - count)
+        later_files = wal_files_after(self._names, index)[1:]
+        for name in reversed([name for name in self._names if name not in later_files]):
+            items = (item for fragment in self._read_fragments(name) for item in fragment.items)
+            for run in reversed([item for item in items if isinstance(item, _Run) and item.first <= index]):
+                size_bytes -= run.size_bytes
+                if size_bytes <= 0 or run.first - 1 <= oldest:
+                    return max(oldest, run.first - 1)
+        return oldest
 
     def entries(self, section: WalSection, *, after: int, up_to: int) -> Iterator[RaftEntry]:
         for run in section.runs:
@@ -191,11 +207,14 @@ class RaftLog:
     def _assemble(self, names: Sequence[str]) -> LogLayout:
         assembler = _Assembler()
         for name in names:
-            if name not in self._fragments:
-                self._fragments[name] = self._scan(name, is_last=name == self._names[-1])
-            for fragment in self._fragments[name]:
+            for fragment in self._read_fragments(name):
                 assembler.add(fragment)
         return assembler.layout
+
+    def _read_fragments(self, name: str) -> list[_Fragment]:
+        if name not in self._fragments:
+            self._fragments[name] = self._scan(name, is_last=name == self._names[-1])
+        return self._fragments[name]
 
     def _scan(self, name: str, *, is_last: bool) -> list[_Fragment]:
         try:
@@ -207,7 +226,7 @@ class RaftLog:
         while cursor is not None:
             fragment, end = _scan_fragment(raw, cursor, name)
             fragments.append(fragment)
-            if not fragment.problem and (not end or raw.count(0, end) < len(raw) - end):
+            if not fragment.problem and (not end or _has_data(raw, after=end)):
                 fragment.problem = f"{name}: the record at byte {end} is missing"
             cursor = find_intact_record(raw, after=end) if fragment.problem else None
             if is_last and end >= _FULL_FILE_BYTES and not fragment.problem:
@@ -215,7 +234,12 @@ class RaftLog:
         return fragments
 
 
-def _scan_fragment(raw: bytes, cursor: WalCursor, name: str) -> tuple[_Fragment, int]:
+def _has_data(raw: WalBytes, *, after: int) -> bool:
+    blocks = (raw[offset : offset + len(_ZEROS)] for offset in range(after, len(raw), len(_ZEROS)))
+    return not all(map(_ZEROS.startswith, blocks))
+
+
+def _scan_fragment(raw: WalBytes, cursor: WalCursor, name: str) -> tuple[_Fragment, int]:
     """Return the records from `cursor` to the end of the written data or the next damage, and that offset."""
     fragment = _Fragment()
     run: _Run | None = None
@@ -225,7 +249,9 @@ def _scan_fragment(raw: bytes, cursor: WalCursor, name: str) -> tuple[_Fragment,
 
     def finish_run() -> None:
         if run is not None:
-            fragment.items.append(replace(run, last=last, has_requests=has_requests))
+            fragment.items.append(
+                replace(run, last=last, has_requests=has_requests, size_bytes=offset - run.cursor.offset)
+            )
 
     offset, checksum = cursor
     try:
@@ -234,10 +260,15 @@ def _scan_fragment(raw: bytes, cursor: WalCursor, name: str) -> tuple[_Fragment,
             if kind == ENTRY_RECORD:
                 term = numbers.get(2, 0)
                 index = numbers.get(3, 0)
-                if run is None or term != run.term or index != last + 1 or index - run.first >= _MAX_RUN_ENTRIES:
+                if (
+                    run is None
+                    or (term, index) != (run.term, last + 1)
+                    or index - run.first >= _MAX_RUN_ENTRIES
+                    or offset - run.cursor.offset >= _MAX_RUN_BYTES
+                ):
                     finish_run()
                     has_requests = False
-                    run = _Run(term, index, index, name, WalCursor(offset, checksum), has_requests)
+                    run = _Run(term, index, index, name, WalCursor(offset, checksum))
                 last = index
                 has_requests |= not numbers.get(1)
             elif kind == STATE_RECORD:
@@ -260,7 +291,7 @@ def _scan_fragment(raw: bytes, cursor: WalCursor, name: str) -> tuple[_Fragment,
     return fragment, offset
 
 
-def _parse_message(raw: bytes, start: int, end: int) -> tuple[dict[int, int], slice]:
+def _parse_message(raw: WalBytes, start: int, end: int) -> tuple[dict[int, int], slice]:
     """Return the integer fields of a record's message, and the location of field 4, which is an entry's data."""
     numbers = {}
     data = slice(0, 0)

@@ -21,7 +21,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
-from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Protocol
@@ -72,9 +71,9 @@ from etcd_dr.workflows.snapshots.commit import (
 )
 from etcd_dr.workflows.snapshots.database import PlainFile, verify_intact
 from etcd_dr.workflows.snapshots.expectations import find_expectations
-from etcd_dr.workflows.transfer import SnapshotUploader, StoredCopy, fetch_snapshot
-from etcd_dr.workflows.wal_replay.member_state import StoredBase
+from etcd_dr.workflows.transfer import SnapshotUploader, StoredCopy
 from etcd_dr.workflows.wal_replay.newest_database import describe_replay
+from etcd_dr.workflows.wal_replay.stored_bases import stored_bases
 
 NOT_A_SNAPSHOT = (SnapshotDamaged, UnsupportedFormat, DecryptionFailed, TimeUnknown)
 """Errors that affect only one file, so an import of several files can continue."""
@@ -201,22 +200,10 @@ def import_object(
 def _open(
     path: Path, name: str, request: ImportRequest, catalog: Catalog, dependencies: BackupImportDependencies
 ) -> AbstractContextManager[OpenBackup]:
-    def download(snapshot: Snapshot, destination: Path) -> None:
-        fetch_snapshot(
-            dependencies.archive, snapshot.manifest, destination, decoder=dependencies.decoder, files=dependencies.files
-        )
-
-    # An earlier import of the same files comes last, because the WAL has nothing to add to it.
-    oldest_first = sorted(catalog.trusted, key=lambda snapshot: _REBUILT_LABEL not in snapshot.summary.labels)
-    bases = [
-        StoredBase(str(snapshot.id), snapshot.summary.consistent_index, partial(download, snapshot))
-        for snapshot in reversed(oldest_first)
-        if snapshot.summary.consistent_index and not snapshot.is_damaged
-    ]
     return open_backup(
         path,
         name=name,
-        bases=bases,
+        bases=stored_bases(catalog.trusted, dependencies.archive, decoder=lambda: dependencies.decoder),
         wal_dir=request.wal_dir,
         limit_bytes=request.limit_bytes,
         dependencies=dependencies,

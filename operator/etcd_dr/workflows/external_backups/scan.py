@@ -519,13 +519,13 @@ def _find_listed_log(backup: _DownloadedBackup) -> MemberLog | None:
     if (member := find_member_entries(files)) is None:
         return None
 
-    def read_wal(name: str) -> bytes:
+    def read_wal(name: str) -> Iterator[bytes]:
         file = files[member.log[name]]
         if file.size_bytes > MAX_WAL_FILE_BYTES:
             raise FileUnreadable("the file is too large", subject=file.name)
         try:
             with backup.files.read(file) as chunks:
-                return b"".join(chunks)
+                yield from chunks
         except StoreUnreachable:
             raise
         except StoreError as error:

@@ -268,7 +268,7 @@ def _open_archive(path: Path, layer: FileFormat) -> Iterator[list[_PackedFile]]:
             yield _tar_entries(tar_archive)
 
 
-def _read_entry(path: Path, layer: FileFormat, name: str, *, limit_bytes: int) -> bytes:
+def _read_entry(path: Path, layer: FileFormat, name: str, *, limit_bytes: int) -> Iterator[bytes]:
     try:
         with _open_archive(path, layer) as files:
             packed = {entry.name: entry for entry in files}[name]
@@ -278,7 +278,8 @@ def _read_entry(path: Path, layer: FileFormat, name: str, *, limit_bytes: int) -
                 problem = "it is encrypted or uses an unsupported compression method"
             else:
                 with file:
-                    return file.read(packed.size_bytes + 1)
+                    yield from iter(partial(file.read, 1 << 20), b"")
+                return
     except (*_ARCHIVE_ERRORS, OSError) as error:
         problem = str(error)
     raise FileUnreadable(f"cannot read the archive entry: {problem}", subject=name)
@@ -426,10 +427,9 @@ class _Unwrapper:
         times = (entry.changed_at for entry in own_files if entry.changed_at and entry.changed_at >= FIRST_ETCD_RELEASE)
         changed_at = max(times, default=datetime.max.replace(tzinfo=UTC))
 
-        def read_wal(name: str) -> bytes:
-            return _read_entry(path, layer, member.log[name], limit_bytes=MAX_WAL_FILE_BYTES)
-
-        log = MemberLog(list(member.log), read_wal)
+        log = MemberLog(
+            list(member.log), lambda name: _read_entry(path, layer, member.log[name], limit_bytes=MAX_WAL_FILE_BYTES)
+        )
         return replace(database, member=UnwrappedMember(log, member.database is not None, changed_at))
 
     def _choose_entry(self, files: Sequence[_PackedFile], layer: FileFormat) -> _PackedFile:

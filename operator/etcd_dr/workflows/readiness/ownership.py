@@ -12,6 +12,7 @@ from typing import Protocol
 from etcd_dr import boltdb
 from etcd_dr.domain.cluster import Member, MemberStatus, format_etcd_id
 from etcd_dr.domain.cluster_fingerprint import EMPTY_FINGERPRINT, ClusterFingerprint, ClusterMatch
+from etcd_dr.domain.database import INITIAL_REVISION
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.members.observation import Observation
@@ -19,7 +20,6 @@ from etcd_dr.domain.object_keys import KUBE_SYSTEM_SUFFIX
 from etcd_dr.domain.objects.stored import read_object
 from etcd_dr.domain.readiness.ownership import RunningCluster, may_be_recreated
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
-from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import (
     ConfigError,

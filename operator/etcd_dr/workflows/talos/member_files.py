@@ -44,7 +44,7 @@ class TalosMemberFiles:
         )
 
     def read(self, name: str, *, limit_bytes: int | None = None) -> bytes:
-        with closing(self._read_chunks(name)) as chunks:
+        with closing(self.read_chunks(name)) as chunks:
             if name.endswith(".wal") and limit_bytes is None:
                 return read_written_wal(chunks)
             content = bytearray()
@@ -59,13 +59,13 @@ class TalosMemberFiles:
     def find_v2_markers(self, names: Sequence[str]) -> Mapping[str, int | None]:
         offsets: dict[str, int | None] = {}
         for name in names:
-            with closing(self._read_chunks(name)) as chunks:
+            with closing(self.read_chunks(name)) as chunks:
                 offset = _find_last_v2_marker(chunks)
             if offset is not None:
                 offsets[name] = offset
         return offsets
 
-    def _read_chunks(self, name: str) -> Generator[bytes]:
+    def read_chunks(self, name: str) -> Generator[bytes]:
         """Download a file from the node and yield it in chunks. Raises EtcdError if the download is truncated.
 
         The received size must be checked, because Talos reports a failed read as a normal end of file.

@@ -18,7 +18,7 @@ from etcd_dr.errors import EtcdError, FileUnreadable
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.talos import TalosFleet
 from etcd_dr.workflows.talos.member_files import TalosMemberFiles
-from etcd_dr.workflows.wal_replay.member_log import MAX_WAL_FILE_BYTES, MemberLog
+from etcd_dr.workflows.wal_replay.member_log import MemberLog
 
 
 class NodeLogDependencies(Protocol):
@@ -43,9 +43,9 @@ def open_node_log(address: str, *, dependencies: NodeLogDependencies) -> Iterato
         )
         timeout_seconds = limits.total_deadline or UNLIMITED_SECONDS  # A download takes longer than a listing.
 
-        def read_wal(name: str) -> bytes:
+        def read_wal(name: str) -> Iterator[bytes]:
             try:
-                return files.read(name, limit_bytes=MAX_WAL_FILE_BYTES)
+                yield from files.read_chunks(name)
             except EtcdError as error:
                 raise FileUnreadable(error.message, subject=address) from error
 
@@ -106,8 +106,8 @@ def _read_end(log: MemberLog) -> _LogEnd:
     newest = max(filter(is_wal_name, log.file_names), default=None)
     if newest is None:
         raise FileUnreadable("there are no WAL files")
-    raw = log.read_wal(newest)
-    cached = MemberLog(log.file_names, lambda name: raw if name == newest else log.read_wal(name))
+    raw = b"".join(log.read_wal(newest))
+    cached = MemberLog(log.file_names, lambda name: [raw] if name == newest else log.read_wal(name))
     return _LogEnd(cached.position(applied_index=0), *_read_ids(raw))
 
 

@@ -35,7 +35,7 @@ class LocalMember:
     @property
     def log(self) -> MemberLog:
         paths = {path.name: path for path in self.files if path != self.database}
-        return MemberLog(list(paths), partial(_read_file, paths))
+        return MemberLog(list(paths), lambda name: _read_chunks(paths[name]))
 
     def modified_at(self, *, only_database: bool = False) -> datetime:
         paths = (path for path in self.files if path == self.database or not only_database)
@@ -98,18 +98,14 @@ def _read_version(path: Path) -> _FileVersion:
     return _FileVersion(file_stat.st_mtime_ns, file_stat.st_size)
 
 
-def _read_file(paths: Mapping[str, Path], name: str) -> bytes:
-    with _translate_read_errors(paths[name]):
-        return paths[name].read_bytes()
+def _read_chunks(path: Path) -> Iterator[bytes]:
+    with _translate_read_errors(path), path.open("rb") as file:
+        yield from iter(partial(file.read, _CHUNK_BYTES), b"")
 
 
 def copy_database(source: Path, context: Context, destination: Path) -> None:
-    def chunks() -> Iterator[bytes]:
-        with _translate_read_errors(source), source.open("rb") as file:
-            yield from iter(partial(file.read, _CHUNK_BYTES), b"")
-
     with context.phase("copying the database", total_bytes=source.stat().st_size), destination.open("xb") as copy:
-        copy.writelines(context.track_chunks(chunks()))
+        copy.writelines(context.track_chunks(_read_chunks(source)))
 
 
 @contextmanager

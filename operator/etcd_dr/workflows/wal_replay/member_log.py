@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from posixpath import basename, dirname
 
@@ -12,22 +12,22 @@ from etcd_dr.domain.write_ahead_log import WalUnreadable
 from etcd_dr.errors import FileUnreadable
 
 MAX_WAL_FILE_BYTES = 512 << 20
-"""The limit for a WAL file, which is read into memory. etcd starts a new file after 64 MB."""
+"""The limit for a WAL file, which may be read into memory. etcd starts a new file after 64 MB."""
 
 
 @dataclass(frozen=True, slots=True)
 class MemberLog:
-    """`file_names` lists the `.wal` and `.snap` files. `read_wal` returns a complete file or raises FileUnreadable."""
+    """`file_names` lists the `.wal` and `.snap` files. `read_wal` yields a whole file or raises FileUnreadable."""
 
     file_names: Sequence[str]
-    read_wal: Callable[[str], bytes]
+    read_wal: Callable[[str], Iterable[bytes]]
 
     def position(self, *, applied_index: int) -> WalPosition:
         """Return how far the WAL reaches. An unreadable file is reported in the result."""
 
         def read(name: str) -> bytes:
             try:
-                return self.read_wal(name)
+                return b"".join(self.read_wal(name))
             except FileUnreadable as error:
                 raise WalUnreadable(error.message) from error
 

@@ -11,9 +11,12 @@ If the WAL cannot be replayed, the result is the member's intact database, if it
 
 from __future__ import annotations
 
+import errno
+import mmap
 import os
 import shutil
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import tempfile
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -23,20 +26,26 @@ from typing import Protocol
 
 from etcd_dr import boltdb
 from etcd_dr.boltdb.all_versions import iter_all_versions
-from etcd_dr.boltdb.peek import peek
+from etcd_dr.boltdb.peek import peek, records_backwards
 from etcd_dr.boltdb.single_pages import PeekFailed
 from etcd_dr.boltdb.transactions import Transaction, list_transactions, select_transaction, truncate_after_pages
-from etcd_dr.domain.database import DatabaseStatus
+from etcd_dr.domain.database import INITIAL_REVISION, DatabaseStatus
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.member_records import SNAPSHOT_NAME
-from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.domain.wal_replay.cluster_records import LoggedCluster, is_data_request
 from etcd_dr.domain.wal_replay.commitment import committed_index, majority_index
-from etcd_dr.domain.wal_replay.log_match import COMPARED_ENTRIES, COMPARED_RECORDS, ComparedRecord, LogMatch, match_log
+from etcd_dr.domain.wal_replay.log_match import (
+    COMPARED_BYTES,
+    COMPARED_ENTRIES,
+    COMPARED_RECORDS,
+    ComparedRecord,
+    LogMatch,
+    match_log,
+)
 from etcd_dr.domain.wal_replay.raft_log import EntryId, RaftLog, WalSection
 from etcd_dr.domain.wal_replay.result import BaseState, WalReplay
-from etcd_dr.domain.write_ahead_log import WalUnreadable, is_first_wal
+from etcd_dr.domain.write_ahead_log import WalBytes, WalUnreadable, is_first_wal
 from etcd_dr.errors import (
     Cancelled,
     EtcdDrError,
@@ -50,12 +59,14 @@ from etcd_dr.errors import (
 from etcd_dr.hints import hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.programs import LogReplayer
+from etcd_dr.workflows.reconnect import repeat_if_dropped
 
 _MAX_STORED_BASES = 3
 _REPLAY_MARGIN_BYTES = 140_000_000
 """The space for the two WAL files that the temporary member preallocates."""
 _KEEPS_LAST_DELETION = EtcdVersion(3, 5, 16)
 """Since this version, a compaction keeps a tombstone at the compacted revision."""
+_DISK_FULL_HINT = "Free up disk space. To use another directory for temporary files, set scratch_dir or TMPDIR."
 _READ_ERRORS = (NodeFault, FileUnreadable)
 
 
@@ -74,13 +85,13 @@ class MemberFileAccess:
     Attributes:
         copy_database: Writes `snap/db` to a new file. It is None if the member has no database.
         file_names: The names of the `.wal` and `.snap` files.
-        read_wal: Returns a complete WAL file, including any data after a block of zeros.
+        read_wal: Yields a complete WAL file in chunks, including any data after a block of zeros.
         version: The member's etcd version. By default, it is read from the files.
     """
 
     copy_database: Callable[[Path], object] | None
     file_names: Sequence[str]
-    read_wal: Callable[[str], bytes]
+    read_wal: Callable[[str], Iterable[bytes]]
     version: EtcdVersion | None = None
 
 
@@ -127,6 +138,10 @@ def build_member_state(
         return _StateBuilder(source, evidence, directory, dependencies).build()
     except WalUnreadable as error:
         raise FileUnreadable(f"cannot read the WAL: {error}", next_step="Run the command again.") from error
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            raise
+        raise LocalStorageFull(f"not enough disk space in {directory.parent}", next_step=_DISK_FULL_HINT) from error
 
 
 @dataclass(frozen=True, slots=True)
@@ -240,7 +255,8 @@ class _StateBuilder:
         with path.open("rb") as file, suppress(PeekFailed):
             header = peek(lambda offset, count: os.pread(file.fileno(), count, offset))
             self._applied.append(EntryId(header.term or 0, header.consistent_index or 0))
-        status, problem = self._examine(path)
+        torn_end = _find_torn_end(path)
+        status, problem = (None, torn_end) if torn_end else self._examine(path)
         if status is None:
             self._report_damage(kind, problem)
             return None
@@ -292,14 +308,18 @@ class _StateBuilder:
     def _section_at(self, index: int) -> WalSection | None:
         if not index and not any(map(is_first_wal, self._source.file_names)):
             return None
-        return self._log.layout(since_index=max(0, index - COMPARED_ENTRIES)).section_at(index)
+        return self._log.layout(since_index=self._compared_after(index)).section_at(index)
+
+    def _compared_after(self, index: int) -> int:
+        return self._log.index_before(index, count=COMPARED_ENTRIES, size_bytes=COMPARED_BYTES)
 
     def _match(self, base: _Base, section: WalSection | None) -> LogMatch:
         if base.path is None or base.status is None:
             return LogMatch()
         records = list(map(ComparedRecord.of, islice(iter_all_versions(base.path), COMPARED_RECORDS)))
-        compared = partial(self._log.entries, after=base.index - COMPARED_ENTRIES, up_to=base.index)
-        sections = self._log.layout(since_index=max(0, base.index - COMPARED_ENTRIES)).sections
+        after = self._compared_after(base.index)
+        compared = partial(self._log.entries, after=after, up_to=base.index)
+        sections = self._log.layout(since_index=after).sections
         version = self._source.version or EtcdVersion.parse(base.status.cluster_version or "")
         return match_log(
             base.status,
@@ -360,7 +380,7 @@ class _StateBuilder:
         if shutil.disk_usage(self._directory).free < needed_bytes:
             raise LocalStorageFull(
                 f"not enough disk space in {self._directory.parent} ({needed_bytes / 1e6:,.0f} MB required)",
-                next_step="Free up disk space. To use another directory for temporary files, set scratch_dir or TMPDIR.",
+                next_step=_DISK_FULL_HINT,
             )
 
     def _without_replay(self, routes: Sequence[_Route]) -> MemberState:
@@ -422,10 +442,10 @@ class _StateBuilder:
 
     # Reading files
 
-    def _read_wal(self, name: str) -> bytes:
+    def _read_wal(self, name: str) -> WalBytes:
         self._context.raise_if_cancelled()
         try:
-            return self._source.read_wal(name)
+            return repeat_if_dropped(lambda: _map_copy(self._source.read_wal(name), self._directory))
         except _READ_ERRORS as error:
             raise WalUnreadable(error.message) from error
 
@@ -441,6 +461,24 @@ class _StateBuilder:
     def _report_damage(self, kind: BaseState, problem: str) -> None:
         if kind is BaseState.DATABASE:
             self._damage = f"the database is damaged: {problem}"
+
+
+def _find_torn_end(path: Path) -> str:
+    """Return any damage on the way to the newest record, where a torn transaction usually shows without a full read."""
+    with path.open("rb") as file:
+        try:
+            next(records_backwards(lambda offset, count: os.pread(file.fileno(), count, offset)), None)
+        except PeekFailed as error:
+            return str(error)
+    return ""
+
+
+def _map_copy(chunks: Iterable[bytes], directory: Path) -> WalBytes:
+    """Map a temporary copy of a file. If the original were mapped, an I/O error would kill the process."""
+    with tempfile.TemporaryFile(dir=directory) as copy:
+        copy.writelines(chunks)
+        copy.flush()
+        return mmap.mmap(copy.fileno(), 0, access=mmap.ACCESS_READ) if copy.tell() else b""
 
 
 def _write_cluster_records(path: Path, cluster: LoggedCluster, applied: EntryId) -> None:

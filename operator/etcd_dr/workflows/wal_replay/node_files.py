@@ -8,11 +8,9 @@ from pathlib import Path
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.errors import EtcdError, MemberTimeout, MemberUnreachable, NodeFault
 from etcd_dr.ports.control_plane import MemberFiles
-from etcd_dr.workflows.reconnect import repeat_if_dropped
 from etcd_dr.workflows.wal_replay.member_state import MemberFileAccess
 
 WAL_TIMEOUT_SECONDS = 300.0
-_MAX_WAL_FILE_BYTES = 1 << 30
 
 
 def node_member_files(
@@ -27,8 +25,6 @@ def node_member_files(
     except (NodeFault, EtcdError):  # A directory is missing or unreadable.
         names = []
 
-    def read_wal(name: str) -> bytes:
-        # Without a limit, the read would end at the first block of zeros, which may be damage.
-        return repeat_if_dropped(lambda: open_files().read(name, limit_bytes=_MAX_WAL_FILE_BYTES))
-
-    return MemberFileAccess(copy_database, names, read_wal, EtcdVersion.parse(version or ""))
+    return MemberFileAccess(
+        copy_database, names, lambda name: open_files().read_chunks(name), EtcdVersion.parse(version or "")
+    )

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from etcd_dr.domain.cluster import quorum_size
+from etcd_dr.domain.database import INITIAL_REVISION
 from etcd_dr.domain.members.v2_keys import V2_KEYS
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
@@ -27,7 +28,6 @@ from etcd_dr.domain.recovery.steps import (
     StartEtcd,
     StopEtcd,
 )
-from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
 from etcd_dr.hints import problem_summary
 
 _RESPONDING = (MemberVerdict.ANSWERS, MemberVerdict.LEARNER)

@@ -19,6 +19,7 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 
 from etcd_dr.domain.cluster import MemberStatus, format_etcd_id, parse_etcd_id
+from etcd_dr.domain.database import INITIAL_REVISION
 from etcd_dr.domain.health.faults import FaultEvidence, fault_evidence, has_only_wal, is_disk_full, stale_peer_urls
 from etcd_dr.domain.health.log_causes import (
     Cause,
@@ -45,7 +46,7 @@ from etcd_dr.domain.recovery.assessment import (
 from etcd_dr.domain.recovery.inspection.divergence import Divergence
 from etcd_dr.domain.recovery.inspection.platform import AssessmentRules
 from etcd_dr.domain.recovery.inspection.regressions import snapshots_for_cluster
-from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION, WrittenRevisions, written_range, written_ranges
+from etcd_dr.domain.snapshots.revision_bump import WrittenRevisions, written_range, written_ranges
 from etcd_dr.domain.text import format_count
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import AccessDenied, TlsRefused

@@ -31,6 +31,7 @@ from datetime import UTC, datetime
 from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
 from etcd_dr.domain.cluster import format_etcd_id, quorum_size
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
+from etcd_dr.domain.database import INITIAL_REVISION
 from etcd_dr.domain.external_backups.ledger import group_backups_by_cluster
 from etcd_dr.domain.members.cluster_view import ClusterView, status_of
 from etcd_dr.domain.members.quorum import evaluate_quorum
@@ -47,7 +48,7 @@ from etcd_dr.domain.recovery.assessment import (
 from etcd_dr.domain.recovery.inspection.platform import AssessmentRules
 from etcd_dr.domain.recovery.inspection.shared_history import compare_with_snapshot
 from etcd_dr.domain.snapshots.live_loss import is_from_reset_cluster
-from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION, highest_logged, revision_of, written_range
+from etcd_dr.domain.snapshots.revision_bump import highest_logged, revision_of, written_range
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.hints import ShellCommand, combine_problems, hint

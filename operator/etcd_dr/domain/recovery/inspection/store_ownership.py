@@ -16,12 +16,12 @@ from collections.abc import Collection, Sequence
 
 from etcd_dr.domain.cluster import parse_etcd_id
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
+from etcd_dr.domain.database import INITIAL_REVISION
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.members.urls import same_host_port
 from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, NodeInspection, StoreOwnership
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.machines import MachineMatch, MemberUrls, is_generic_url, match_machines
-from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_timestamp
 from etcd_dr.hints import ShellCommand, hint

@@ -7,6 +7,7 @@ from typing import Any
 
 from etcd_dr.domain.clients.impact import ClientImpact
 from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.database import INITIAL_REVISION
 from etcd_dr.domain.nodes.discovery import hosts_of
 from etcd_dr.domain.nodes.node_objects import MachineName
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
@@ -14,7 +15,6 @@ from etcd_dr.domain.recovery.data_loss.discarded_writes import DiscardedWrites
 from etcd_dr.domain.recovery.execution.journal import MAX_PLAN_BYTES
 from etcd_dr.domain.recovery.plan import Plan, api_server_nodes, restore_namespace_command
 from etcd_dr.domain.recovery.steps import ComparedMember, Preflight, ProtectWorkloads, StopEtcd
-from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
 from etcd_dr.domain.text import format_count
 from etcd_dr.domain.workloads.impact import DATA_DESTRUCTION_CHECK, AffectedObject, EffectCode, WorkloadImpact
 from etcd_dr.domain.workloads.summary import format_objects

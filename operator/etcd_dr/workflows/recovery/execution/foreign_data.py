@@ -9,12 +9,12 @@ from collections.abc import Sequence, Set
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import format_etcd_id, quorum_size
+from etcd_dr.domain.database import INITIAL_REVISION
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import aside_suffix
 from etcd_dr.domain.recovery.steps import FenceWriters, PlaceData, PlanStep, SetDataAside, StartEtcd, StopEtcd
-from etcd_dr.domain.snapshots.revision_bump import INITIAL_REVISION
 from etcd_dr.errors import NodeError
 from etcd_dr.ports.control_plane import Node
 from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
