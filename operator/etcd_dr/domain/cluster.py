@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 DEFAULT_QUOTA_BYTES = 2 << 30
 """etcd's default database size limit (server/embed/config.go). kubeadm and Talos do not override it."""
+INITIAL_REVISION = 1
 MIN_FAULT_TOLERANT_VOTERS = 3
 NEARLY_FULL_RATIO = 0.95
 """The fraction of the storage quota at which a database is treated as full.

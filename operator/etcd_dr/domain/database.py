@@ -16,7 +16,6 @@ from etcd_dr.domain.stored_membership import RaftMembers, StoredMembers
 from etcd_dr.domain.usage import Usage
 
 MEMBER_DATABASE_PATH = "member/snap/db"
-INITIAL_REVISION = 1
 NEVER_COMPACTED = -1
 _KEY_TAG = 0x0A  # The key is field 1 (kv.proto), which etcd writes first.
 

@@ -20,8 +20,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from etcd_dr.domain.cluster import compute_member_id, format_etcd_id, quorum_size
-from etcd_dr.domain.database import INITIAL_REVISION
+from etcd_dr.domain.cluster import INITIAL_REVISION, compute_member_id, format_etcd_id, quorum_size
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.pods.assessment import find_statefulset
 from etcd_dr.domain.pods.reports import statefulset_report

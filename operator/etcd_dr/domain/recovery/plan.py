@@ -20,8 +20,8 @@ from pydantic import AwareDatetime, Field
 from pydantic.json_schema import SkipJsonSchema
 
 from etcd_dr.domain.clients.impact import ClientImpact
-from etcd_dr.domain.cluster import format_etcd_id
-from etcd_dr.domain.database import INITIAL_REVISION, DatabasePeek
+from etcd_dr.domain.cluster import INITIAL_REVISION, format_etcd_id
+from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.etcd import DataState

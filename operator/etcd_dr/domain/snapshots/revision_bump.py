@@ -25,7 +25,7 @@ from math import ceil
 from typing import NamedTuple
 
 from etcd_dr.domain.clock_skew import is_in_future
-from etcd_dr.domain.database import INITIAL_REVISION
+from etcd_dr.domain.cluster import INITIAL_REVISION
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 MIN_BUMP = 1_000_000

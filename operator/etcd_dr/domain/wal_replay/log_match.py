@@ -16,7 +16,8 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
-from etcd_dr.domain.database import INITIAL_REVISION, DatabaseStatus, KeyVersion
+from etcd_dr.domain.cluster import INITIAL_REVISION
+from etcd_dr.domain.database import DatabaseStatus, KeyVersion
 from etcd_dr.domain.wal_replay.cluster_records import is_data_request
 from etcd_dr.domain.wal_replay.raft_log import RaftEntry
 from etcd_dr.domain.wal_requests import (

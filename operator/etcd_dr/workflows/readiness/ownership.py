@@ -10,9 +10,8 @@ from contextlib import AbstractContextManager, closing, suppress
 from typing import Protocol
 
 from etcd_dr import boltdb
-from etcd_dr.domain.cluster import Member, MemberStatus, format_etcd_id
+from etcd_dr.domain.cluster import INITIAL_REVISION, Member, MemberStatus, format_etcd_id
 from etcd_dr.domain.cluster_fingerprint import EMPTY_FINGERPRINT, ClusterFingerprint, ClusterMatch
-from etcd_dr.domain.database import INITIAL_REVISION
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.members.observation import Observation

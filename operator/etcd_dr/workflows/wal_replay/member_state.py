@@ -29,7 +29,8 @@ from etcd_dr.boltdb.all_versions import iter_all_versions
 from etcd_dr.boltdb.peek import peek, records_backwards
 from etcd_dr.boltdb.single_pages import PeekFailed
 from etcd_dr.boltdb.transactions import Transaction, list_transactions, select_transaction, truncate_after_pages
-from etcd_dr.domain.database import INITIAL_REVISION, DatabaseStatus
+from etcd_dr.domain.cluster import INITIAL_REVISION
+from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.member_records import SNAPSHOT_NAME
 from etcd_dr.domain.wal_position import WalPosition

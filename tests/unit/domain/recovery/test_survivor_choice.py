@@ -148,7 +148,7 @@ def test_user_must_specify_the_member_if_the_data_conflicts() -> None:
 def test_advises_stopping_an_unresponsive_member_whose_data_is_on_disk(planning: PlanningHarness) -> None:
     planning.wipe("cp3")
     planning.refuse_connections("cp2")
-    planning.update_data("cp2", revision=None)
+    planning.update_data("cp2", revision=None, applied_index=3000)
 
     [note] = unreadable_member_notes(choose_survivor(planning.observe().assessment, PlanOptions()))
 

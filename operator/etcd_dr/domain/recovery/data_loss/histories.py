@@ -18,8 +18,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from etcd_dr.domain.cluster import format_etcd_id, quorum_size
-from etcd_dr.domain.database import INITIAL_REVISION
+from etcd_dr.domain.cluster import INITIAL_REVISION, format_etcd_id, quorum_size
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS, Loss, with_missing_data
 from etcd_dr.domain.text import format_count

@@ -18,8 +18,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from etcd_dr.domain.cluster import MemberStatus, format_etcd_id, parse_etcd_id
-from etcd_dr.domain.database import INITIAL_REVISION
+from etcd_dr.domain.cluster import INITIAL_REVISION, MemberStatus, format_etcd_id, parse_etcd_id
 from etcd_dr.domain.health.faults import FaultEvidence, fault_evidence, has_only_wal, is_disk_full, stale_peer_urls
 from etcd_dr.domain.health.log_causes import (
     Cause,

@@ -29,9 +29,8 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
 from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
-from etcd_dr.domain.cluster import format_etcd_id, quorum_size
+from etcd_dr.domain.cluster import INITIAL_REVISION, format_etcd_id, quorum_size
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
-from etcd_dr.domain.database import INITIAL_REVISION
 from etcd_dr.domain.external_backups.ledger import group_backups_by_cluster
 from etcd_dr.domain.members.cluster_view import ClusterView, status_of
 from etcd_dr.domain.members.quorum import evaluate_quorum

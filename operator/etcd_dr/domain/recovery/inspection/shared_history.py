@@ -17,9 +17,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.cluster import INITIAL_REVISION, format_etcd_id
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
-from etcd_dr.domain.database import INITIAL_REVISION
 from etcd_dr.domain.recovery.assessment import Assessment, AssessmentInput, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.record_samples import RecordSample, compare_samples
 from etcd_dr.domain.snapshots.snapshot import Snapshot

@@ -14,9 +14,8 @@ from __future__ import annotations
 import shlex
 from collections.abc import Collection, Sequence
 
-from etcd_dr.domain.cluster import parse_etcd_id
+from etcd_dr.domain.cluster import INITIAL_REVISION, parse_etcd_id
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
-from etcd_dr.domain.database import INITIAL_REVISION
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.members.urls import same_host_port
 from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, NodeInspection, StoreOwnership

@@ -6,8 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from etcd_dr.domain.clients.impact import ClientImpact
-from etcd_dr.domain.cluster import format_etcd_id
-from etcd_dr.domain.database import INITIAL_REVISION
+from etcd_dr.domain.cluster import INITIAL_REVISION, format_etcd_id
 from etcd_dr.domain.nodes.discovery import hosts_of
 from etcd_dr.domain.nodes.node_objects import MachineName
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict

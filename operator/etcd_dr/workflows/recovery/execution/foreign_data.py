@@ -8,8 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence, Set
 
 from etcd_dr.concurrency import run_all
-from etcd_dr.domain.cluster import format_etcd_id, quorum_size
-from etcd_dr.domain.database import INITIAL_REVISION
+from etcd_dr.domain.cluster import INITIAL_REVISION, format_etcd_id, quorum_size
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
