@@ -372,7 +372,7 @@ def test_wizard_prompts_for_a_valid_time_and_confirms_the_rollback(recovery: Rec
     class StubSession:
         complete_commands = staticmethod(HintCompleter().complete)
         node_error = None
-        stores = recovery.recovery_ports().archive
+        stores = recovery.archive
         context = recovery.recovery_ports().context
 
         def assess(self, choice: RecoveryChoice) -> RecoveryOverview:
