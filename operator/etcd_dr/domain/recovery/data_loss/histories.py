@@ -195,9 +195,16 @@ def existing_cluster_loss(loss: Loss, assessment: Assessment) -> Loss:
 
 
 def _describe_incomplete_wals(assessment: Assessment) -> str:
-    """Describe a damaged WAL, unless the members with an intact WAL have a quorum and therefore every write."""
+    """Describe a damaged WAL, unless every leader that can be elected has every write.
+
+    A member that has lost entries may vote for another member that lacks them.
+    """
     problems = {m.name: m.readable_wal.problem for m in assessment.voters if m.readable_wal and m.readable_wal.problem}
-    intact = [m for m in assessment.voters if m.verdict.may_vote_again and m.name not in problems]
-    if assessment.has_quorum or len(intact) >= quorum_size(len(assessment.voters)):
+    returning = [m for m in assessment.voters if m.verdict.may_vote_again]
+    intact = [m for m in returning if m.name not in problems]
+    ends = {m.name: (wal.last_term or 0, wal.last_index) for m in returning if (wal := m.readable_wal)}
+    behind = {name for name, end in ends.items() if end < max(ends.values())}
+    quorum = quorum_size(len(assessment.voters))
+    if assessment.has_quorum or (len(intact) >= quorum and (len(behind) < quorum or behind.isdisjoint(problems))):
         return ""
     return next((f"the WAL of {name} is incomplete ({problem})" for name, problem in problems.items()), "")
