@@ -21,7 +21,7 @@ class Outcome(StrEnum):
     STATED_LOSS = "stated loss"
     UNKNOWN_LOSS = "unknown loss"
     TRACELESS_LOSS = "loss without a trace on any disk"
-    UNVERIFIABLE_VALUE = "wrong value that no WAL can reveal"
+    UNVERIFIABLE_VALUE = "wrong value, named or undetectable"
     NO_METHOD = "no method available"
 
 
@@ -82,7 +82,7 @@ def check_result(history: History, remains: Remains, state: State, chosen: Candi
     """Assert that the cluster really had the state, and that the stated loss is not too low."""
     loss = chosen.loss
     position = find_in_record(history, state)
-    if position is None and _differs_only_in_unverifiable_values(history, remains, state):
+    if position is None and _differs_only_in_unverifiable_values(history, remains, state, chosen):
         return Outcome.UNVERIFIABLE_VALUE
     assert position is not None, f"the cluster never had this state: {_describe_difference(history, state)}"
     missing = [later for later in history.load.record[position + 1 :] if later.is_write]
@@ -113,8 +113,9 @@ def check_result(history: History, remains: Remains, state: State, chosen: Candi
     return Outcome.STATED_LOSS if is_covered or loss.seconds else Outcome.UNKNOWN_LOSS
 
 
-def _differs_only_in_unverifiable_values(history: History, remains: Remains, state: State) -> bool:
-    """Return whether only the contents of values are wrong, and no WAL has their writes. bbolt has no checksums."""
+def _differs_only_in_unverifiable_values(history: History, remains: Remains, state: State, chosen: Candidate) -> bool:
+    """Return whether only the contents of values are wrong, and no WAL has their writes or the user was told which."""
+    warning = "\n".join(chosen.because)
     writes = {write.state.revision: write for write in history.load.record if write.is_write}
     if state.revision not in writes:
         return False
@@ -122,7 +123,8 @@ def _differs_only_in_unverifiable_values(history: History, remains: Remains, sta
     repaired = {
         key: record._replace(value=expected[key].value)
         for key, record in state.keys.items()
-        if key in expected and not remains.has_in_wal(writes[expected[key].mod_revision])
+        if key in expected
+        and (not remains.has_in_wal(writes[expected[key].mod_revision]) or f" {key.decode()} (revision" in warning)
     }
     return find_in_record(history, replace(state, keys={**state.keys, **repaired})) is not None
 
