@@ -79,7 +79,9 @@ def empty_the_store(driver: RecoveryDriver) -> None:
         shutil.rmtree(entry)
 
 
-def remove_etcd_program(driver: RecoveryDriver) -> None:
+def remove_etcd_program(driver: RecoveryDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("ETCD_DR_TOOLS_DIR", "ETCD_DR_ETCD_DIRS"):
+        monkeypatch.delenv(name, raising=False)
     tools = driver.directory / "tools-without-etcd"
     tools.mkdir()
     for program in filter(None, (driver.cluster.binaries.etcdutl, driver.cluster.binaries.etcdctl)):
@@ -164,12 +166,14 @@ def test_stored_snapshot_and_wal_replace_a_zeroed_database(make_driver: MakeDriv
     assert driver.count_lost_keys() == 0
 
 
-def test_plan_counts_the_writes_that_it_cannot_replay_without_etcd(make_driver: MakeDriver) -> None:
+def test_plan_counts_the_writes_that_it_cannot_replay_without_etcd(
+    make_driver: MakeDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     driver = make_driver()
     old_database = fill_and_commit(driver, 30)
     driver.fill(45)
     revert_database_and_crash(driver, old_database)
-    remove_etcd_program(driver)
+    remove_etcd_program(driver, monkeypatch)
 
     chosen = json.loads(driver.plan().read_text())["chosen"]
 
@@ -177,14 +181,16 @@ def test_plan_counts_the_writes_that_it_cannot_replay_without_etcd(make_driver: 
     assert any("cannot find etcd" in reason for reason in chosen["reasons"])
 
 
-def test_snapshot_is_not_recommended_if_only_a_missing_program_prevents_the_replay(make_driver: MakeDriver) -> None:
+def test_snapshot_is_not_recommended_if_only_a_missing_program_prevents_the_replay(
+    make_driver: MakeDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     driver = make_driver()
     driver.fill(30)
     driver.take_snapshot()
     driver.fill(30)
     driver.cluster.kill()
     zero_database(driver)
-    remove_etcd_program(driver)
+    remove_etcd_program(driver, monkeypatch)
 
     plan = driver.cli("recover", "plan")
     restore = driver.cli("restore", "--yes")
@@ -194,12 +200,14 @@ def test_snapshot_is_not_recommended_if_only_a_missing_program_prevents_the_repl
     assert "--allow-data-loss" in restore.err
 
 
-def test_missing_program_is_named_if_there_is_no_snapshot(make_driver: MakeDriver) -> None:
+def test_missing_program_is_named_if_there_is_no_snapshot(
+    make_driver: MakeDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     driver = make_driver()
     driver.fill(30)
     driver.cluster.kill()
     zero_database(driver)
-    remove_etcd_program(driver)
+    remove_etcd_program(driver, monkeypatch)
 
     result = driver.cli("restore", "--yes")
 
@@ -207,13 +215,15 @@ def test_missing_program_is_named_if_there_is_no_snapshot(make_driver: MakeDrive
     assert "Look for a backup" not in result.err
 
 
-def test_intact_survivor_is_recommended_if_the_unreplayed_members_have_no_later_write(make_driver: MakeDriver) -> None:
+def test_intact_survivor_is_recommended_if_the_unreplayed_members_have_no_later_write(
+    make_driver: MakeDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     driver = make_driver(3)
     fill_and_commit(driver, 30)
     driver.cluster.kill()
     zero_database(driver, "m1")
     zero_database(driver, "m2")
-    remove_etcd_program(driver)
+    remove_etcd_program(driver, monkeypatch)
 
     assert json.loads(driver.plan().read_text())["chosen"]["target"] == "m3"
 
@@ -231,7 +241,9 @@ def test_outdated_database_is_detected_before_etcd_has_crashed(make_driver: Make
     assert driver.count_lost_keys() == 0
 
 
-def test_conversion_writes_no_file_if_it_could_have_more_writes(make_driver: MakeDriver) -> None:
+def test_conversion_writes_no_file_if_it_could_have_more_writes(
+    make_driver: MakeDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     driver = make_driver()
     old_database = fill_and_commit(driver, 30)
     driver.fill(45)
@@ -239,7 +251,7 @@ def test_conversion_writes_no_file_if_it_could_have_more_writes(make_driver: Mak
     destination = driver.directory / "recovered.db"
 
     complete = driver.cli("snapshot", "download", driver.data_dir("m1"), "--to", driver.directory / "complete.db")
-    remove_etcd_program(driver)
+    remove_etcd_program(driver, monkeypatch)
     partial = driver.cli("snapshot", "download", driver.data_dir("m1"), "--to", destination)
 
     assert "--bump-revision" in complete.out

@@ -59,6 +59,8 @@ def recover_and_check_loss(driver: RecoveryDriver) -> Plan:
     if plan.method is RecoveryMethod.REPAIR or predicted.label.startswith(LOSSLESS_LABELS):
         assert lost_revisions == 0
         assert not predicted.revisions
+    elif predicted.text.startswith("unknown: any write after revision"):
+        assert predicted.revisions is None
     else:
         lower_bound = re.search(r"at least (\d+) revision", predicted.text)
         assert 0 < (int(lower_bound[1]) if lower_bound else 1) <= lost_revisions, predicted.text
@@ -364,6 +366,7 @@ def test_rebuilds_from_a_hung_survivor_whose_files_were_deleted(make_driver: Mak
 
     assert plan.method is RecoveryMethod.REBUILD
     assert plan.chosen.target == "m3"
+    assert driver.count_lost_keys() == 0
     assert_healthy(driver)
 
 
@@ -399,6 +402,7 @@ def test_rebuilds_a_member_with_a_corrupt_wal(make_driver: MakeDriver) -> None:
 
     assert plan.method is RecoveryMethod.REBUILD
     assert plan.chosen.target == "m1"
+    assert driver.count_lost_keys() == 0
     assert_healthy(driver)
 
 
