@@ -193,6 +193,7 @@ def test_systemd_unit_and_client_certificate_are_detected_over_ssh(
     unattended = cli("restore", "--yes", *flags)
     started = answer_prompts([*PROGRAM, "restore", *flags])
 
+    assert unattended.status == 78
     assert "no store is configured" in unattended.err
     assert started.status == 0, started.output
     assert "start m1 with the existing data" in started.output

@@ -42,7 +42,7 @@ from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
 from etcd_dr.cli.recovery.terminal_dialog import TerminalDialog
 from etcd_dr.config.node_flags import parse_nodes
-from etcd_dr.errors import UsageError
+from etcd_dr.errors import ConfigError, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
 from etcd_dr.workflows.recovery.planning.choice import parse_plan_choice
@@ -136,7 +136,9 @@ def restore(invocation: Invocation, options: RestoreOptions) -> int:
     if choice.options.selector is not None or options.allow_data_loss:
         invocation.target(queries_members=False).require_store()
     if not options.dry_run and not options.yes and not is_interactive:
-        raise UsageError(
+        # An unattended restore without a store always has the exit status of a configuration error.
+        error_type = ConfigError if invocation.target(queries_members=False).store is None else UsageError
+        raise error_type(
             "a restore must be confirmed, but standard input is not a terminal",
             next_step="Run the command in a terminal, or add --yes. To check the prerequisites without restoring, "
             "add --dry-run.",

@@ -104,17 +104,27 @@ def choose_method(
 ) -> Selection | None:
     """Return the selection, or None if the user chooses to do nothing."""
     selection = Selection(session, overview, request.choice, overview.restore)
-    if (
-        session.stores is None
-        and not request.is_interactive
-        and rules.recommended_candidate(overview.alternatives) is None
-    ):
-        _raise_if_restore_is_blocked(selection, request)
+    if session.stores is None and not request.is_interactive:
+        _refuse_unattended_restore(selection, request, dialog)
     if request.is_dry_run:
         return _choose_for_dry_run(selection, request, dialog)
     if request.yes:
         return _choose_without_prompts(selection, request, dialog)
     return _choose_with_prompts(selection, request, dialog)
+
+
+def _refuse_unattended_restore(selection: Selection, request: RestoreRequest, dialog: RecoveryDialog) -> None:
+    """Raise the ConfigError for a missing store, with any other way to recover. A dry run may plan that way instead."""
+    overview = selection.overview
+    try:
+        if rules.recommended_candidate(overview.alternatives) is None:
+            _raise_if_restore_is_blocked(selection, request)
+        elif not request.is_dry_run:
+            dialog.show_methods(overview.alternatives)
+            raise rules.another_method_error(overview.assessment, overview.restore, command=request.command)
+    except NothingPossible as error:
+        message = f"no store is configured, and {error.message}"
+        raise ConfigError(message, subject=error.subject, next_step=error.next_step) from error
 
 
 def _choose_without_prompts(selection: Selection, request: RestoreRequest, dialog: RecoveryDialog) -> Selection:
