@@ -64,7 +64,7 @@ class PlannerSession:
     """The parts of a `RecoverySession` that the dialogs use."""
 
     control_plane = None
-    stores = None
+    stores = object()  # The dialogs only check whether a store is configured.
     complete_commands = staticmethod(str)
 
     def __init__(self, source: PlanningResult | Reassess, *, node_error: EtcdDrError | None = None) -> None:
