@@ -1,4 +1,4 @@
-"""Tells a user for whom no recovery method is available what is left, and what to try next."""
+"""Describes the remaining data and the next steps if no recovery method is available."""
 
 from __future__ import annotations
 
