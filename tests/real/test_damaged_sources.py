@@ -109,6 +109,11 @@ def write_numbered_keys(cluster: LocalCluster) -> Recording:
     return recording
 
 
+def commit_database(etcd: EtcdGateway) -> None:
+    """Make etcd commit its open transaction, which it does before it hashes the database."""
+    etcd.call("/v3/maintenance/hash", {})
+
+
 def stop_and_copy(cluster: LocalCluster, directory: Path) -> Layout:
     cluster.stop()
     shutil.copytree(cluster.members[0].data_dir, directory)
@@ -224,15 +229,17 @@ def test_lost_leaf_is_reported_by_every_command(fresh_cluster: StartCluster, tmp
         assert f"may exist in the unreadable {described}" in result.out + result.err
 
 
-@pytest.mark.parametrize("torn", ["root", "branch", "leaf", "meta"])
+@pytest.mark.parametrize("is_committed", [False, True], ids=["stopped at once", "committed before the stop"])
 def test_wal_has_the_writes_of_a_torn_transaction(
-    fresh_cluster: StartCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, torn: str
+    fresh_cluster: StartCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_committed: bool
 ) -> None:
     cluster = fresh_cluster(size=1)
     recording = write_numbered_keys(cluster)
     with cluster.gateway() as etcd:
         recording.put(etcd, b"/app/000", b"new")
         recording.delete(etcd, b"/app/01")
+        if is_committed:  # Both transactions then share the pages of the keys.
+            commit_database(etcd)
     directory = tmp_path / "data"
     layout = stop_and_copy(cluster, directory)
     pages = {
@@ -241,15 +248,37 @@ def test_wal_has_the_writes_of_a_torn_transaction(
         "leaf": list(layout.leaves)[-1],
         "meta": layout.meta.txid % 2,
     }
-    (directory / DATABASE).write_bytes(layout.damaged(pages[torn]))
     purge_wal(monkeypatch, kept_entries=50)
 
-    listed, document = list_keys(CommandLine(tmp_path, {}), directory)
+    for torn, page in pages.items():
+        (directory / DATABASE).write_bytes(layout.damaged(page))
 
-    assert listed == recording.live
-    assert document["source"]["revision"] == max(recording.changed_at.values())
-    if torn in ("root", "meta"):  # The other pages can be shared with the previous transaction.
-        assert document["source"]["is_complete"] is True
+        listed, document = list_keys(CommandLine(tmp_path, {}), directory)
+
+        assert listed == recording.live, torn
+        assert document["source"]["revision"] == max(recording.changed_at.values()), torn
+        if torn in ("root", "meta"):  # The other pages can be shared with the previous transaction.
+            assert document["source"]["is_complete"] is True, torn
+
+
+def test_revisions_that_no_record_confirms_are_called_estimates(
+    fresh_cluster: StartCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = fresh_cluster(size=1)
+    recording = write_numbered_keys(cluster)
+    with cluster.gateway() as etcd:
+        for _ in range(3):  # A repeated value does not identify a request.
+            recording.put(etcd, b"/app/000", b"new")
+        commit_database(etcd)
+    directory = tmp_path / "data"
+    layout = stop_and_copy(cluster, directory)
+    (directory / DATABASE).write_bytes(layout.damaged(layout.branches[0]))
+    purge_wal(monkeypatch, kept_entries=2)
+
+    result = CommandLine(tmp_path, {})("keys", "get", "/app/000", "--from", directory)
+
+    assert result.out.split() == ["/app/000", "new"]
+    assert "their revision numbers are estimates" in " ".join(result.err.split())
 
 
 def test_zeroed_database_is_read_from_the_wal(

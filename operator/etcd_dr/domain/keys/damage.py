@@ -47,12 +47,14 @@ class DatabaseDamage:
         page_count: The number of pages that were needed to read the keys, but are unreadable.
         lost: The affected revisions, in order. It is empty if no key is affected.
         has_unlinked_pages: Whether records were read from pages that the page tree does not reference.
+        has_estimated_revisions: Whether changes were read from a WAL whose revision numbers are unknown.
     """
 
     problem: str
     page_count: int
     lost: tuple[LostRevisions, ...]
     has_unlinked_pages: bool = False
+    has_estimated_revisions: bool = False
 
     def affects(self, first: int, last: int) -> bool:
         """Return whether a record from the revision `first` to `last`, inclusive, may be missing."""
@@ -77,4 +79,6 @@ class DatabaseDamage:
             text += (
                 " Some data was found by scanning the file, whose unused pages contain old versions and deleted keys."
             )
+        if self.has_estimated_revisions:
+            text += " The changes from the WAL are in the correct order, but their revision numbers are estimates."
         return text

@@ -319,7 +319,8 @@ class WalReplayResult:
     """The ordered key changes from a WAL replay, with the start and end revisions.
 
     `is_exact` is true if the revision numbers are known to match etcd's. `undecided` counts the put requests whose
-    outcome is unknown.
+    outcome is unknown. `end_revision` omits the `unknown_at_end` requests after the last known revision that may have
+    created one.
     """
 
     changes: list[KeyChange] = field(default_factory=list)
@@ -327,6 +328,7 @@ class WalReplayResult:
     end_revision: int = 0
     is_exact: bool = True
     undecided: int = 0
+    unknown_at_end: int = 0
 
 
 def replay_wal(
@@ -617,6 +619,8 @@ class _WalReplayer:
         if results.count(True) != expected_writes:
             results = _resolve_by_count(self.predict(indexes, after=after), expected_writes)
         self.apply(first, results, after=after)
+        if before is None:
+            self.result.unknown_at_end = results.count(None)
 
     def try_replay_all(self, *, after: int, before: int | None) -> bool:
         """Try to replay all requests against the known key states, and return True on success.

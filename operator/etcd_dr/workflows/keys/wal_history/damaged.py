@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import cache
 from itertools import dropwhile, groupby, takewhile
+from typing import NamedTuple
 
 from etcd_dr.boltdb.peek import Record, revision_of
 from etcd_dr.boltdb.salvage import Salvage, SalvagedVersions
@@ -31,6 +32,13 @@ from etcd_dr.workflows.keys.wal_history.versions import MemberWal, WalHistory, i
 _REVISION = struct.Struct(">QcQ")
 
 
+class _LostChanges(NamedTuple):
+    """Changes from the WAL, oldest first. If they could not be placed, their revisions show only their order."""
+
+    changes: list[KeyChange]
+    is_placed: bool = True
+
+
 def combine_with_wal(
     salvage: Salvage, log: MemberWal, *, on_undecided: Callable[[int], object]
 ) -> tuple[WalHistory, DatabaseDamage]:
@@ -47,12 +55,15 @@ def combine_with_wal(
 
     if checkpoint is None or not log.first - 1 <= checkpoint.raft_index <= log.last or not log.first:
         end_index = log.commit if checkpoint is None else min(log.commit, checkpoint.raft_index)
-        changes = _replay_lost(log, database, end_index=end_index, is_behind=log.last < salvage.applied_index)
+        changes, is_placed = _replay_lost(
+            log, database, end_index=end_index, is_behind=log.last < salvage.applied_index
+        )
+        damage = replace(damage, has_estimated_revisions=bool(changes) and not is_placed)
         applied = log.commit if checkpoint is None else checkpoint.raft_index
         return WalHistory(log, _add_changes(database, changes, log), applied=applied, on_undecided=on_undecided), damage
 
     base = _cut_at(database, checkpoint.revision)
-    changes = _replay_lost(log, base, end_index=checkpoint.raft_index, end_revision=checkpoint.revision)
+    changes = _replay_lost(log, base, end_index=checkpoint.raft_index, end_revision=checkpoint.revision).changes
     base = _add_changes(base, changes, log)
     history = _replay_up_to(
         database.revision, log, lambda: WalHistory(log, base, applied=checkpoint.raft_index, on_undecided=on_undecided)
@@ -96,12 +107,12 @@ def _replay_lost(
     end_index: int,
     end_revision: int | None = None,
     is_behind: bool = False,
-) -> list[KeyChange]:
-    """Return the changes up to `end_index` that the database may have lost, oldest first."""
+) -> _LostChanges:
+    """Return the changes up to `end_index` that the database may have lost."""
     damage = database.damage
     steps = [step for index, step in log.steps if index <= end_index] if damage.lost else []
     if not steps:
-        return []
+        return _LostChanges([])
     stored = cache(lambda: _revisions_by_value(database, after=database.revision - len(log.steps)))
 
     def replay_from(known: dict[bytes, LiveKeyState | None]) -> WalReplayResult:
@@ -114,26 +125,29 @@ def _replay_lost(
         )
 
     replay = replay_from({})
-    ends_too_early = replay.end_revision + len(log.steps) - len(steps) < database.revision
+    ends_too_early = replay.end_revision + replay.unknown_at_end + len(log.steps) - len(steps) < database.revision
     is_unplaced = end_revision is None and (not replay.start_revision or ends_too_early)
     if is_unplaced and (is_behind or damage.lost[-1].last is not None):
-        return []
+        return _LostChanges([])
     # The WAL has the newest version of its keys. If its revisions are unknown, it is placed after the database.
     start = max(database.revision, damage.lost[-1].first - 1) if is_unplaced else replay.start_revision
     if not log.is_complete and any(map(_deletes_unnamed_keys, steps)):
         replay = replay_from(initial_key_states(_cut_at(database, start), steps))
     changes = [change for change in replay.changes if change.is_certain and _has_known_value(change)]
     if is_unplaced:
-        return [change._replace(revision=change.revision - replay.start_revision + start) for change in changes]
+        offset = start - replay.start_revision
+        return _LostChanges([change._replace(revision=change.revision + offset) for change in changes], is_placed=False)
 
     is_lost = {change.revision: damage.affects(change.revision, change.revision) for change in changes}
     keys = {change.key for change in changes if is_lost[change.revision]}
     # A version from a lost page must not reappear if compaction has removed its deletion from an intact page.
-    return [
-        change
-        for change in changes
-        if is_lost[change.revision] or (change.key in keys and change.revision <= database.compact_revision)
-    ]
+    return _LostChanges(
+        [
+            change
+            for change in changes
+            if is_lost[change.revision] or (change.key in keys and change.revision <= database.compact_revision)
+        ]
+    )
 
 
 def _has_known_value(change: KeyChange) -> bool:
