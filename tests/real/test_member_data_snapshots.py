@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from builders.command_line import CommandLine, CommandResult
+from builders.torn_database import with_high_water
 from etcd_dr import boltdb
 from etcd_dr.adapters.etcd_programs import InstalledPrograms
 from etcd_dr.adapters.log_replayer import EtcdLogReplayer
@@ -215,6 +216,25 @@ def test_download_keeps_a_lease_that_only_the_wal_has(
     download(cli, cluster.members[0].data_dir)
 
     assert len(list(boltdb.iter_records(cli.directory / "out.db", b"lease"))) == 1
+
+
+def test_truncated_database_is_used_only_if_the_missing_pages_are_free(
+    cli: CommandLine, member: Member, stock_tools: StockTools
+) -> None:
+    shutil.rmtree(member.directory / "member/wal")
+    intact = member.database.read_bytes()
+    meta = read_metas(memoryview(intact))[0]
+    size = meta.high_water * meta.page_size
+    member.database.write_bytes(with_high_water(intact[:size], meta.high_water + 3))
+
+    result = download(cli, member.directory)
+
+    assert result.status == 0, result.err
+    assert "truncated" in result.document["warnings"][0]
+    assert restored_keys(stock_tools, cli.directory / "out.db") == KEYS
+
+    member.database.write_bytes(intact[: 4 * meta.page_size])
+    assert download(cli, member.directory, "--overwrite").error["code"] == SnapshotDamaged.code
 
 
 def test_download_accepts_a_relative_path_that_cannot_be_a_snapshot_id(

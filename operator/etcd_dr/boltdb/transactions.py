@@ -61,8 +61,17 @@ def previous_transaction_reader(read_at: ReadAt) -> ReadAt:
 
 def truncate_after_pages(path: Path) -> None:
     """Truncate the file after its last page, removing the snapshot checksum or the space that etcd preallocated."""
+    os.truncate(path, min(path.stat().st_size, _size_of_pages(path)))
+
+
+def append_missing_pages(path: Path) -> None:
+    """Extend a truncated file with zeros. The caller must have checked that the missing pages are unused."""
+    os.truncate(path, max(path.stat().st_size, _size_of_pages(path)))
+
+
+def _size_of_pages(path: Path) -> int:
+    """Return the size that the meta page states. Without one, return the file's size; a reader reports the damage."""
+    size = path.stat().st_size
     with path.open("rb") as file:
-        size = path.stat().st_size
         meta = read_meta(memoryview(file.read(HEAD_BYTES)), data_size=size, findings=Findings())
-    if meta is not None:  # Otherwise, the next reader reports the damage.
-        os.truncate(path, min(size, meta.high_water * meta.page_size))
+    return size if meta is None else meta.high_water * meta.page_size

@@ -286,6 +286,16 @@ class Examination:
         return self.status is not None and not self.errors
 
     @property
+    def intact_status(self) -> DatabaseStatus | None:
+        return self.status if self.is_intact else None
+
+    @property
+    def problem(self) -> str:
+        """The first error, or an empty string if the file is intact."""
+        problems = (f"{error.location}: {error.detail}" for error in self.errors)
+        return "" if self.is_intact else next(problems, "it cannot be read completely")
+
+    @property
     def errors(self) -> tuple[Damage, ...]:
         return tuple(finding for finding in self.findings if finding.is_error)
 

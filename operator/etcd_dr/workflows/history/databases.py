@@ -79,7 +79,7 @@ def find_problem(path: Path, context: Context) -> str | None:
     examination = boltdb.examine(path, live_keys=False, stop=context.raise_if_cancelled)
     meta_findings = (finding for finding in examination.findings if finding.code.startswith("meta."))
     if (first := next(chain(examination.errors, meta_findings), None)) is not None:
-        return f"the database is damaged: {first.code} at {first.location}"
+        return f"the database is damaged: {first.location}: {first.detail}"
     return None if examination.is_intact else "cannot read the complete database"
 
 

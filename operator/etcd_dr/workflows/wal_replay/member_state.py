@@ -28,9 +28,15 @@ from etcd_dr import boltdb
 from etcd_dr.boltdb.all_versions import iter_all_versions
 from etcd_dr.boltdb.peek import peek, records_backwards
 from etcd_dr.boltdb.single_pages import PeekFailed
-from etcd_dr.boltdb.transactions import Transaction, list_transactions, select_transaction, truncate_after_pages
+from etcd_dr.boltdb.transactions import (
+    Transaction,
+    append_missing_pages,
+    list_transactions,
+    select_transaction,
+    truncate_after_pages,
+)
 from etcd_dr.domain.cluster import INITIAL_REVISION
-from etcd_dr.domain.database import DatabaseStatus
+from etcd_dr.domain.database import DatabaseStatus, Examination
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.member_records import SNAPSHOT_NAME
 from etcd_dr.domain.wal_position import WalPosition
@@ -202,6 +208,7 @@ class _StateBuilder:
         self._copy_error: EtcdDrError | None = None
         self._obstacles: list[str] = []
         self._can_be_retried = False
+        self._is_padded = False
 
     def build(self) -> MemberState:
         routes = self._find_own_routes()
@@ -235,7 +242,8 @@ class _StateBuilder:
             self._damage = "the database has no valid meta page"
         kinds = (BaseState.DATABASE, BaseState.PREVIOUS_TRANSACTION)
         for kind, transaction in zip(kinds, transactions, strict=False):
-            if path is not None and (base := self._open_transaction(kind, path, transaction)) is not None:
+            # The zeros that complete one transaction's file can be inside a value of another transaction.
+            if path is not None and not self._is_padded and (base := self._open_transaction(kind, path, transaction)):
                 yield base
         yield _Base(BaseState.EMPTY)
 
@@ -256,10 +264,17 @@ class _StateBuilder:
         with path.open("rb") as file, suppress(PeekFailed):
             header = peek(lambda offset, count: os.pread(file.fileno(), count, offset))
             self._applied.append(EntryId(header.term or 0, header.consistent_index or 0))
-        torn_end = _find_torn_end(path)
-        status, problem = (None, torn_end) if torn_end else self._examine(path)
-        if status is None:
-            self._report_damage(kind, problem)
+        if torn_end := _find_torn_end(path):
+            self._report_damage(kind, torn_end)
+            return None
+        examination = self._examine(path)
+        if [error.code for error in examination.errors] == ["file.truncated"]:  # Only free pages are missing.
+            self._report_damage(kind, examination.problem)
+            append_missing_pages(path)
+            self._is_padded = True
+            examination = self._examine(path)
+        if (status := examination.intact_status) is None:
+            self._report_damage(kind, examination.problem)
             return None
         is_unused = not status.consistent_index and status.current_revision == INITIAL_REVISION
         if is_unused and self._log.layout().last_index:
@@ -286,7 +301,7 @@ class _StateBuilder:
                 self._obstacles.append(f"cannot read snapshot {snapshot.id}, which the WAL may continue: {error}")
                 self._can_be_retried |= not isinstance(error, SnapshotDamaged)
                 continue
-            status, _ = self._examine(path)
+            status = self._examine(path).intact_status
             route = self._find_route(_Base(BaseState.SNAPSHOT, path, status, None, snapshot.id)) if status else None
             if route is not None and (route.match.has_shared_write or route.base.revision == INITIAL_REVISION):
                 return [route]
@@ -365,7 +380,8 @@ class _StateBuilder:
         applied = EntryId(section.term_at(route.last_index) or 0, route.last_index)
         _write_cluster_records(path, cluster, applied)
 
-        status, problem = self._examine(path)
+        examination = self._examine(path)
+        status, problem = examination.intact_status, examination.problem
         if status is not None:
             match = self._match(_Base(base.kind, path, status), section)
             problem = match.damage or match.conflict
@@ -450,14 +466,9 @@ class _StateBuilder:
         except _READ_ERRORS as error:
             raise WalUnreadable(error.message) from error
 
-    def _examine(self, path: Path) -> tuple[DatabaseStatus | None, str]:
-        """Return the status of an intact database, or else the first problem."""
+    def _examine(self, path: Path) -> Examination:
         stop = self._context.raise_if_cancelled
-        examination = boltdb.examine(path, live_keys=False, status_hash=False, scratch=self._directory, stop=stop)
-        if examination.is_intact:
-            return examination.status, ""
-        problems = (f"{error.location}: {error.detail}" for error in examination.errors)
-        return None, next(problems, "it cannot be read completely")
+        return boltdb.examine(path, live_keys=False, status_hash=False, scratch=self._directory, stop=stop)
 
     def _report_damage(self, kind: BaseState, problem: str) -> None:
         if kind is BaseState.DATABASE:

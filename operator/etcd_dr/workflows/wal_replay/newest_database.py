@@ -101,7 +101,8 @@ def _build(
     state = build_member_state(source, evidence, directory=work, dependencies=dependencies)
     if state.path is None:
         return NewestDatabase(state.replay)
-    if database is not None and state.replay.is_database_alone and _is_equivalent(database, state.path):
+    is_unchanged = state.replay.is_database_alone and not state.replay.damage
+    if database is not None and is_unchanged and _is_equivalent(database, state.path):
         return NewestDatabase(state.replay, database)
     path = state.path.rename(directory / "db")
     shutil.rmtree(work)
@@ -122,11 +123,10 @@ def _without_replay(database: Path | None, log: MemberLog, *, obstacle: str, con
     damage = "the database is missing"
     if database is not None:
         examination = boltdb.examine(database, live_keys=False, workers=1, stop=context.raise_if_cancelled)
-        if examination.is_intact and (status := examination.status) is not None:
+        if (status := examination.intact_status) is not None:
             wal = log.position(applied_index=status.consistent_index or 0)
             return NewestDatabase(WalReplay(wal, status, obstacle=obstacle, can_be_retried=True), database)
-        problems = (f"{error.location}: {error.detail}" for error in examination.errors)
-        damage = f"the database is damaged: {next(problems, 'it cannot be read completely')}"
+        damage = f"the database is damaged: {examination.problem}"
     return NewestDatabase(
         WalReplay(log.position(applied_index=0), damage=damage, obstacle=obstacle, can_be_retried=True)
     )
