@@ -12,7 +12,10 @@ from __future__ import annotations
 import http.client
 import json
 import shutil
+import signal
 import ssl
+import subprocess
+import sys
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
@@ -48,7 +51,7 @@ from fakes.etcd_section import etcd_section
 from real.elections import retry_during_election
 from real.local_nodes import LocalNodes
 from real.peers.local_cluster import LocalCluster, to_base64
-from real.recovery_parts import CALL_SECONDS, LAYOUT, recovery_ports
+from real.recovery_parts import CALL_SECONDS, CRASHING_CLI, LAYOUT, recovery_ports
 from real.snapshot_harness import LiveSnapshotHarness, wait_until_applied
 
 AUTHOR = "test@here"
@@ -193,6 +196,14 @@ class RecoveryDriver(LocalNodes):
 
     def abort(self, plan: Plan) -> RecoveryOutcome:
         return abort_recovery(plan.recovery_id, self._ports(), by=AUTHOR)
+
+    def run_until_killed(self, *args: str, after_entry: int) -> bool:
+        """Run a `recover` command and delete its local state. Return False if it finished before it could be killed."""
+        command = [sys.executable, "-c", CRASHING_CLI, str(after_entry), "recover", *args, "--yes"]
+        result = subprocess.run(command, cwd=self.directory, capture_output=True, text=True, timeout=240, check=False)
+        assert result.returncode in (0, -signal.SIGKILL), result.stderr
+        self.delete_local_state()
+        return result.returncode != 0
 
     # Results
 

@@ -134,6 +134,33 @@ def test_last_write_of_three_torn_members_is_kept(make_driver: MakeDriver) -> No
     assert driver.count_lost_keys() == 0
 
 
+@pytest.mark.suite("crashes")
+@pytest.mark.parametrize("is_done", [False, True], ids=["during", "after"])
+@pytest.mark.parametrize("step", ["fetch-survivor", "set-data-aside", "place-data", "start-etcd"])
+@pytest.mark.parametrize("size", [1, 3])
+def test_killed_replay_is_resumed_from_another_machine(
+    make_driver: MakeDriver, size: int, step: str, is_done: bool
+) -> None:
+    driver = make_driver(size)
+    fill_and_commit(driver, 30)
+    fill_and_commit(driver, 1)
+    driver.cluster.kill()
+    for member in driver.cluster.members:
+        zero_newest_root_page(database_of(driver, member.name))
+    damaged = database_of(driver).read_bytes()
+    plan = driver.plan()
+    document = json.loads(plan.read_text())
+    entry = 2 * [planned["kind"] for planned in document["steps"]].index(step) + 2 + is_done
+    assert driver.run_until_killed("run", "--plan", str(plan), after_entry=entry)
+
+    result = driver.cli("recover", "resume", document["recovery_id"], "--force-unlock")
+
+    assert result.status == 0, result.err
+    assert driver.count_lost_keys() == 0
+    [old_data] = driver.set_aside_directories("m1")
+    assert (old_data / "member/snap/db").read_bytes() == damaged
+
+
 def test_survivor_with_a_zeroed_database_is_chosen_over_one_that_lags(make_driver: MakeDriver) -> None:
     driver = make_driver(3)
     driver.fill(10)

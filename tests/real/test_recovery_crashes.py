@@ -9,9 +9,6 @@ from __future__ import annotations
 import hashlib
 import json
 import shutil
-import signal
-import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -24,7 +21,6 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.workflows.journal.lock import read_lock
 from real.peers.local_cluster import LocalCluster
 from real.recovery_driver import RecoveryDriver
-from real.recovery_parts import CRASHING_CLI
 
 pytestmark = pytest.mark.suite("crashes")
 
@@ -68,15 +64,6 @@ def reset_and_plan(driver: RecoveryDriver) -> Plan:
     return plan
 
 
-def run_until_killed(driver: RecoveryDriver, *args: str, after_entry: int) -> bool:
-    """Run a `recover` command and delete its local state. Return False if it finished before it could be killed."""
-    command = [sys.executable, "-c", CRASHING_CLI, str(after_entry), "recover", *args, "--yes"]
-    result = subprocess.run(command, cwd=driver.directory, capture_output=True, text=True, timeout=240, check=False)
-    assert result.returncode in (0, -signal.SIGKILL), result.stderr
-    driver.delete_local_state()
-    return result.returncode != 0
-
-
 def killed_recoveries(driver: RecoveryDriver, *, every_entry: bool, include_finished: bool) -> Iterator[Plan]:
     """Yield the plan of each killed recovery. Without `every_entry`, one recovery is killed as its members start."""
     plan = reset_and_plan(driver)
@@ -86,7 +73,7 @@ def killed_recoveries(driver: RecoveryDriver, *, every_entry: bool, include_fini
     for entry in entries:
         if entry != entries[0]:
             plan = reset_and_plan(driver)
-        assert run_until_killed(driver, "run", "--plan", "plan.json", after_entry=entry), entry
+        assert driver.run_until_killed("run", "--plan", "plan.json", after_entry=entry), entry
         yield plan
 
 
@@ -141,8 +128,8 @@ def test_killed_abort_is_finished_by_a_second_abort(driver: RecoveryDriver) -> N
     run_entry = expected_entry_count(reset_and_plan(driver)) * 3 // 4
     for abort_entry in range(run_entry, 2 * run_entry):
         plan = reset_and_plan(driver)
-        assert run_until_killed(driver, "run", "--plan", "plan.json", after_entry=run_entry)
-        if not run_until_killed(driver, "abort", plan.recovery_id, "--force-unlock", after_entry=abort_entry):
+        assert driver.run_until_killed("run", "--plan", "plan.json", after_entry=run_entry)
+        if not driver.run_until_killed("abort", plan.recovery_id, "--force-unlock", after_entry=abort_entry):
             break
 
         take_over(driver, "abort", plan.recovery_id, "--yes")

@@ -16,9 +16,11 @@ from etcd_dr.domain.recovery.assessment import (
     Assessment,
     MemberAssessment,
     MemberVerdict,
+    NodeInspection,
     QuorumStatus,
     RevisionRegression,
 )
+from etcd_dr.domain.recovery.data_loss.histories import existing_cluster_loss
 from etcd_dr.domain.recovery.data_loss.later_writes import (
     LaterWrites,
     may_have_been_bootstrapped_since,
@@ -41,6 +43,7 @@ from etcd_dr.domain.recovery.data_loss.rebuild_loss import rebuild_loss
 from etcd_dr.domain.snapshots.revision_bump import WrittenRevisions
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_duration
+from etcd_dr.domain.wal_position import WalPosition
 from fakes.catalog import snapshot, utc_time, with_manifest
 
 CLUSTER_ID = 0xCDF818194E3A8C32
@@ -496,6 +499,26 @@ def test_rebuild_may_lose_writes_that_another_voter_acknowledged() -> None:
     assert loss.revisions is None
     assert loss.text.startswith("unknown")
     assert "the WAL of cp2 could not be read" in loss.text
+
+
+def with_wal(name: str, last_index: int, problem: str = "") -> MemberAssessment:
+    wal = WalPosition(last_index, last_term=2, problem=problem)
+    return replace(member(name), inspection=NodeInspection(name, name, wal=wal))
+
+
+@pytest.mark.parametrize(
+    ("cp2_index", "cp3_index", "is_known"),
+    [(100, 90, True), (90, 100, True), (90, 90, False)],
+    ids=["a majority has the last entry", "the torn WAL is not behind", "the torn WAL can elect a stale leader"],
+)
+def test_loss_of_a_start_is_unknown_if_a_torn_wal_can_decide_the_election(
+    cp2_index: int, cp3_index: int, is_known: bool
+) -> None:
+    cluster = failed_cluster(with_wal("cp1", 100), with_wal("cp2", cp2_index), with_wal("cp3", cp3_index, "torn"))
+
+    loss = existing_cluster_loss(NO_LOSS, cluster)
+
+    assert loss.text == (NO_LOSS.text if is_known else "unknown, because the WAL of cp3 is incomplete (torn)")
 
 
 # Evidence that the restore point and the members have different histories
