@@ -478,7 +478,9 @@ def compare_login(
     )
 
 
-def find_login_problem(login: LoginIdentity, users: KnownUsers | None) -> tuple[str, str]:
+def find_login_problem(
+    login: LoginIdentity, users: KnownUsers | None, *, source: str = "the snapshot"
+) -> tuple[str, str]:
     """Return a (problem, hint) pair if the restored cluster would reject the configured credentials.
 
     Both strings are empty if no problem is detected.
@@ -487,12 +489,12 @@ def find_login_problem(login: LoginIdentity, users: KnownUsers | None) -> tuple[
         return "", ""
     names = ", ".join(map(escape_unprintable, users.names)) if users is not None else ""
     next_step = (
-        f"Set etcd.username to a user that exists in the snapshot ({names or 'root'}). Choose a new password, save "
-        "it in a file, and set etcd.password_file to that file. You do not need the old password, because the "
-        "recovery replaces it in the restored database."
+        f"Specify a user that exists in the data ({names or 'root'}) with --user NAME --password-file FILE, or with "
+        "etcd.username and etcd.password_file in the configuration. If you do not have the user's password, choose a "
+        "new one. The recovery writes it to the data, so other clients of that user then need it too."
     )
     if not login.user:
-        return "etcd authentication is enabled in the snapshot, but no user is configured", next_step
+        return f"etcd authentication is enabled in {source}, but no user is configured", next_step
     if users is None:
         return "", ""
     is_known = login.user in users.names or users.count > len(users.names)
@@ -500,7 +502,7 @@ def find_login_problem(login: LoginIdentity, users: KnownUsers | None) -> tuple[
         is_known = False
     if is_known:
         return "", ""
-    return f"in the snapshot, the configured etcd user {login.user} does not exist or has no password", next_step
+    return f"in {source}, the configured etcd user {login.user} does not exist or has no password", next_step
 
 
 def format_other_users(users: KnownUsers, login: str) -> str:

@@ -10,6 +10,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from itertools import groupby
@@ -18,6 +19,7 @@ from typing import Literal
 
 from pydantic import AwareDatetime, Field
 
+from etcd_dr.domain.auth_users import LoginResult
 from etcd_dr.domain.clients import summary as client_summary
 from etcd_dr.domain.clients.impact import ClientImpact
 from etcd_dr.domain.cluster import quorum_size
@@ -58,7 +60,7 @@ from etcd_dr.domain.recovery.steps import (
 )
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.stale_state import delete_nodes_hint
-from etcd_dr.domain.text import format_count, format_timestamp
+from etcd_dr.domain.text import escape_unprintable, format_count, format_timestamp
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.domain.workloads.summary import follow_up_tasks, markdown_section
 from etcd_dr.hints import ShellCommand, hint, hint_parts
@@ -176,7 +178,7 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     if joined := results.of(VerifyJoinedMembers):
         verification = verification | {"joined_members": joined["members"], "voters": joined["voters"]}
     fetched = results.of(FetchSnapshot) | results.of(FetchSurvivor)
-    other_users = str(fetched.get("other_users") or "")
+    other_users = str(results.of(FetchSnapshot).get("other_users") or "")
     unrecovered = unrecovered_members(plan) if progress.state is RecoveryState.FINISHED else ()
     compared = results.of(ProtectWorkloads).get("workloads")
     is_aborted = progress.state in (RecoveryState.ABORTING, RecoveryState.ABORTED)
@@ -186,6 +188,7 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     clients = None if is_aborted else clients
 
     follow_up = [
+        *(_changed_password_tasks(results.of(FetchSurvivor)) if not is_aborted else ()),
         *(client_summary.follow_up_tasks(clients) if clients is not None else ()),
         *unrecovered_member_advice(plan, unrecovered, results.of(AwaitCluster) | verification | joined),
         *rules.urgent_tasks(kubernetes),
@@ -290,6 +293,17 @@ def _count_discarded_revisions(plan: Plan, source_revision: object, final_revisi
     if not serving or not serving <= final_revisions.keys():
         return None
     return max(planned, max(map(int, final_revisions.values())) - source_revision)
+
+
+def _changed_password_tasks(survivor: StepFacts) -> Iterator[str]:
+    """A member has the current passwords, so a difference means that the configured one is wrong or was lost."""
+    if survivor.get("login_result") == LoginResult.CHANGED:
+        user = escape_unprintable(str(survivor["login"]))
+        yield hint(
+            f"Check the password of etcd user {user}. The configured password did not match the member's data, and has "
+            "replaced the previous one. Clients that use the previous password cannot log in until you set it again:",
+            ShellCommand(f"etcdctl --user {shlex.quote(user)} user passwd {shlex.quote(user)}"),
+        )
 
 
 def _workload_tasks(workloads: WorkloadImpact | None, safety_snapshot: StepFacts) -> Iterator[str]:

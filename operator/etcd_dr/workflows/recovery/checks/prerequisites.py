@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from etcd_dr.domain.clock_skew import format_time_ago
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.findings import Finding
+from etcd_dr.domain.nodes.environment import find_login_problem
 from etcd_dr.domain.readiness.kit import failed_check, passed_check, skipped_check, warning_check
 from etcd_dr.domain.readiness.ownership import MISMATCH_HINT, RunningCluster, describe_mismatch
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
@@ -51,6 +52,8 @@ def check_prerequisites(selection: Selection, request: RestoreRequest, checks: C
         )
     if method.method in (RecoveryMethod.RESTORE, RecoveryMethod.REBUILD) and assessment.server is None:
         _check_tools(selection, checks)
+        if method.method is RecoveryMethod.REBUILD:
+            checks.add(_check_login(selection))
         session.platform_checks.check_credentials(checks)
 
 
@@ -147,6 +150,16 @@ def _check_etcd_api(assessment: Assessment) -> Finding:
             return warning_check("etcd API", detail, hint("Check the members:", ShellCommand("etcd-dr status health")))
         return skipped_check("etcd API", detail)
     return passed_check("etcd API", "every member responds")
+
+
+def _check_login(selection: Selection) -> Finding | None:
+    """Check that the rebuilt cluster can be verified if the data of a stopped member requires a login."""
+    member = selection.overview.assessment.member(selection.method.target)
+    status = member.replay.status if member.replay is not None else None
+    if status is None or not status.auth_enabled or (login := selection.session.toolset().login) is None:
+        return None
+    problem, next_step = find_login_problem(login.in_use, None, source=f"the data of {member.name}")
+    return failed_check("etcd login", problem, next_step) if problem else None
 
 
 def _check_tools(selection: Selection, checks: CheckResults) -> None:

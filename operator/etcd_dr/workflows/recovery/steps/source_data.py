@@ -496,7 +496,8 @@ def _patch_password(step: FetchSnapshot | FetchSurvivor, execution: RecoveryExec
     name = login.in_use.user
     result = evaluate_login(users, login) if name else None
     user_summary = summarize_users(users, login=name, result=result)
-    problem, remedy = find_login_problem(login.in_use, user_summary)
+    source = f"the data of {step.member}" if isinstance(step, FetchSurvivor) else "the snapshot"
+    problem, remedy = find_login_problem(login.in_use, user_summary, source=source)
     if problem:
         raise RecoveryError(
             problem, subject=execution.plan.cluster, next_step=hint("This step did not change any node.", remedy)
