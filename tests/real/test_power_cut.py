@@ -18,6 +18,7 @@ from etcd_dr.adapters.local.nodes import open_local
 from etcd_dr.adapters.nodes.member_files import read_member_list
 from etcd_dr.errors import NothingPossible, SnapshotDamaged
 from real.member_log import wait_until_exited
+from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 from real.recovery_driver import RecoveryDriver
 
@@ -191,6 +192,65 @@ def test_stored_snapshot_and_wal_replace_a_zeroed_database(make_driver: MakeDriv
     assert plan["chosen"]["way"] == "rebuild"
     assert any(str(snapshot.id) in reason for reason in plan["chosen"]["reasons"])
     assert driver.count_lost_keys() == 0
+
+
+def test_snapshot_from_before_the_first_write_in_the_wal_is_continued(make_driver: MakeDriver) -> None:
+    driver = make_driver()
+    driver.fill(30)
+    restart_the_wal(driver)
+    empty_the_store(driver)
+    time.sleep(1.1)  # The creation time of a data directory has a resolution of one second.
+    driver.take_snapshot()
+    driver.fill(30)
+    driver.cluster.kill()
+    zero_database(driver)
+
+    plan, _ = driver.recover()
+
+    assert plan["chosen"]["way"] == "rebuild"
+    assert driver.count_lost_keys() == 0
+
+
+def test_restore_counts_the_writes_in_a_wal_that_continues_no_snapshot(make_driver: MakeDriver) -> None:
+    driver = make_driver()
+    driver.fill(30)
+    restart_the_wal(driver)
+    driver.fill(30)
+    driver.cluster.kill()
+    zero_database(driver)
+    [wal] = driver.data_dir("m1").glob("member/wal/*.wal")
+    wal.write_bytes(wal.read_bytes().replace(b"value-39", b"VALUE-39"))
+
+    chosen = json.loads(driver.plan("--way", "restore", "--allow-data-loss").read_text())["chosen"]
+
+    assert "the WAL of m1 has at least 20 write requests that cannot be replayed" in chosen["loss"]["text"]
+
+
+def test_rebuild_asks_for_a_login_first_and_reports_a_replaced_password(
+    make_driver: MakeDriver, stock_tools: StockTools
+) -> None:
+    driver = make_driver()
+    driver.fill(5)
+    for arguments in ("user add root:secret", "user grant-role root root", "auth enable"):
+        stock_tools.etcdctl_with_retries(driver.cluster, *arguments.split())
+    driver.cluster.kill()
+    zero_database(driver)
+    password = driver.directory / "password"
+    password.write_text("mistyped")
+    login = ("--user", "root", "--password-file", password)
+
+    etcd = driver.document["clusters"][0]["etcd"]
+    certificate = {name: etcd.pop(name) for name in ("cert", "key")}
+    driver.write()
+    dry_run = driver.cli("restore", "--dry-run")
+    etcd |= certificate
+    driver.write()
+    result = driver.cli("recover", "run", "--plan", driver.plan(*login), "--yes", *login)
+
+    assert dry_run.status != 0
+    assert "--user NAME --password-file FILE" in " ".join((dry_run.out + dry_run.err).split())
+    assert result.status == 0, result.err
+    assert "Check the password of etcd user root" in result.out
 
 
 def test_plan_counts_the_writes_that_it_cannot_replay_without_etcd(

@@ -104,11 +104,15 @@ class MemberFileAccess:
 
 @dataclass(frozen=True, slots=True)
 class StoredBase:
-    """A stored snapshot that the WAL may continue. `download` writes it to a new file."""
+    """A stored snapshot that the WAL may continue. `download` writes it to a new file.
+
+    Unless `is_same_history` is true, the WAL must contain the snapshot's last write to show that it continues it.
+    """
 
     id: str
     applied_index: int
     download: Callable[[Path], object]
+    is_same_history: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -303,7 +307,9 @@ class _StateBuilder:
                 continue
             status = self._examine(path).intact_status
             route = self._find_route(_Base(BaseState.SNAPSHOT, path, status, None, snapshot.id)) if status else None
-            if route is not None and (route.match.has_shared_write or route.base.revision == INITIAL_REVISION):
+            if route is None:
+                continue
+            if snapshot.is_same_history or route.match.has_shared_write or route.base.revision == INITIAL_REVISION:
                 return [route]
         return []
 
@@ -410,7 +416,9 @@ class _StateBuilder:
         if self._copy_error is not None:
             raise self._copy_error
         wal = self._position(applied_index=0)
-        obstacle = next(iter(self._obstacles), "the WAL does not have every write since the cluster was created")
+        unconnected = ", and cannot be shown to continue any stored snapshot" if self._evidence.snapshots else ""
+        incomplete = f"the WAL does not have every write since the cluster was created{unconnected}"
+        obstacle = next(iter(self._obstacles), incomplete)
         return MemberState(WalReplay(wal, damage=self._damage, obstacle=obstacle, can_be_retried=self._can_be_retried))
 
     def _select(self, base: _Base) -> Path | None:

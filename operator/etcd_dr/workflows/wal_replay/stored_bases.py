@@ -14,7 +14,11 @@ from etcd_dr.workflows.wal_replay.member_state import StoredBase
 
 
 def stored_bases(
-    snapshots: Iterable[Snapshot], archive: Archive, *, decoder: Callable[[], Decoder]
+    snapshots: Iterable[Snapshot],
+    archive: Archive,
+    *,
+    decoder: Callable[[], Decoder],
+    is_same_history: Callable[[Snapshot], bool] = lambda _: False,
 ) -> list[StoredBase]:
     """Return the undamaged snapshots, newest first. Only trusted snapshots may be passed."""
 
@@ -30,7 +34,7 @@ def stored_bases(
             )
 
     return [
-        StoredBase(str(snapshot.id), index, partial(download, snapshot))
+        StoredBase(str(snapshot.id), index, partial(download, snapshot), is_same_history(snapshot))
         for snapshot in sorted(snapshots, key=lambda snapshot: snapshot.order, reverse=True)
         if (index := snapshot.manifest.database.consistent_index) and not snapshot.is_damaged
     ]

@@ -148,6 +148,33 @@ def shares_history(assessment: Assessment, member: MemberAssessment, snapshot: S
     return _can_share_history(assessment, position, _HistoryPosition.of_snapshot(snapshot))
 
 
+def was_taken_from(assessment: Assessment, member: MemberAssessment, snapshot: Snapshot) -> bool:
+    """Return whether etcd-dr took the snapshot from the member's cluster while its data directory already existed.
+
+    The cluster ID alone is not enough, because a second restore with the same options has the same ID.
+    """
+    cluster_id = AssessmentRules.for_platform(assessment.platform).etcd_cluster_id(member)
+    if snapshot.summary.is_imported or snapshot.summary.external_file is not None or cluster_id is None:
+        return False
+    has_creation_time = member.data is not None and member.data.created_at is not None
+    is_same_cluster = parse_etcd_id(snapshot.manifest.source.cluster_id) == cluster_id
+    return is_same_cluster and has_creation_time and not _was_created_after(member, snapshot)
+
+
+def describe_unusable_wal(assessment: Assessment, snapshot: Snapshot) -> str:
+    """Return a clause that counts the writes in a WAL that no database can be combined with, or an empty string."""
+    counts = {}
+    for member in assessment.members:
+        if member.replay is not None:
+            index = snapshot.summary.consistent_index if was_taken_from(assessment, member, snapshot) else 0
+            counts[member.name] = sum(write > (index or 0) for write in member.replay.wal.write_indexes)
+    name = max(counts, key=counts.__getitem__, default="")
+    if not name or not counts[name]:
+        return ""
+    writes = format_count(counts[name], "write request")
+    return f"; the WAL of {name} has at least {writes} that cannot be replayed and may be missing from the snapshot"
+
+
 def may_have_been_bootstrapped_since(assessment: Assessment, snapshot: Snapshot) -> bool:
     """Return whether the cluster may have been bootstrapped again since the snapshot was taken.
 

@@ -9,7 +9,7 @@ from etcd_dr.domain.clock_skew import describe_future_time, is_in_future
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, RevisionRegression
-from etcd_dr.domain.recovery.data_loss.later_writes import LaterWrites
+from etcd_dr.domain.recovery.data_loss.later_writes import LaterWrites, describe_unusable_wal
 from etcd_dr.domain.snapshots.ordering import is_time_upper_bound
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -109,9 +109,10 @@ def restore_loss(
     snapshots: Sequence[Snapshot] = (),
 ) -> Loss:
     """Return the data loss from restoring a snapshot. `write_rate` is in revisions per second."""
+    in_wal = describe_unusable_wal(assessment, snapshot)
     if reason := explain_unknown_age(assessment, snapshot, snapshots):
         text = f"all writes after the snapshot, whose age is unknown {reason}"
-        return Loss(revisions=later.revisions, text=text + later.message_suffix)
+        return Loss(revisions=later.revisions, text=text + later.message_suffix + in_wal)
     last_write = None if assessment.has_quorum else last_possible_write_time(assessment)
     seconds = max(0.0, ((last_write or assessment.assessed_at) - snapshot.taken_at).total_seconds())
     if last_write is not None and seconds == 0 and not later.message_suffix:
@@ -126,7 +127,7 @@ def restore_loss(
         revisions = round(write_rate * seconds)
         unit = singular_or_plural(revisions, "revision", "revisions")
         estimate = f", an estimated {revisions:,} {unit} at the highest observed write rate"
-    return Loss(seconds=seconds, revisions=later.revisions, text=text + (later.message_suffix or estimate))
+    return Loss(seconds=seconds, revisions=later.revisions, text=text + (later.message_suffix or estimate) + in_wal)
 
 
 def restore_loss_after_data_loss(

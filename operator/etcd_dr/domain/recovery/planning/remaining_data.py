@@ -30,7 +30,7 @@ def describe_remaining_data(assessment: Assessment) -> str:
         *map(_describe_damage, damaged),
         _reading_advice(damaged[0]) if damaged else "",
         _BACKUP_LOCATIONS,
-        "If the WAL reaches back to a backup, the recovery adds the later writes to it." if has_wal else "",
+        "If the WAL contains a backup's last write, the recovery adds the later writes." if has_wal else "",
         "To use a backup file, import it and start again:",
         ShellCommand("mkdir DIRECTORY"),
         ShellCommand("etcd-dr snapshot import FILE --store DIRECTORY --no-encryption"),

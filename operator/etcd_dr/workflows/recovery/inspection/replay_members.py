@@ -26,6 +26,7 @@ from etcd_dr.domain.recovery.assessment import (
     NodeInspection,
     QuorumStatus,
 )
+from etcd_dr.domain.recovery.data_loss.later_writes import was_taken_from
 from etcd_dr.domain.recovery.inspection.assessor import assess
 from etcd_dr.domain.recovery.inspection.shared_history import plan_record_reads
 from etcd_dr.domain.recovery.record_samples import RecordSample
@@ -40,6 +41,7 @@ from etcd_dr.workflows.wal_replay.member_state import (
     MemberState,
     OtherEvidence,
     ReplayDependencies,
+    StoredBase,
     build_member_state,
 )
 from etcd_dr.workflows.wal_replay.node_files import WAL_TIMEOUT_SECONDS, node_member_files
@@ -143,11 +145,13 @@ class MemberReplayer:
             None if size_bytes is None else lambda path: repeat_if_dropped(partial(copy_database, path)),
             version=member.version,
         )
-        archive = None if assessment.has_quorum else comparer.archive
-        evidence = OtherEvidence(
-            peers=assessment.peer_logs(member),
-            snapshots=stored_bases(inputs.snapshots, archive, decoder=comparer.decoder) if archive is not None else (),
-        )
+        bases: Sequence[StoredBase] = ()
+        if comparer.archive is not None and not assessment.has_quorum:
+            is_same_history = partial(was_taken_from, assessment, member)
+            bases = stored_bases(
+                inputs.snapshots, comparer.archive, decoder=comparer.decoder, is_same_history=is_same_history
+            )
+        evidence = OtherEvidence(peers=assessment.peer_logs(member), snapshots=bases)
         expected_bytes = (size_bytes or 0) + comparer.reserve_bytes(inputs)
         directory = stack.enter_context(self.dependencies.directories.open(expected_bytes=expected_bytes))
         return build_member_state(files, evidence, directory=directory, dependencies=self.dependencies)

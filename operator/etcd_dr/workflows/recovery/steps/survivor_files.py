@@ -53,7 +53,9 @@ def _planned_snapshot(snapshot_id: str, execution: RecoveryExecution) -> Sequenc
     archive = execution.archive()
     trusted = read_catalog(archive).with_trusted(execution.plan.trusted_unsigned).trusted
     snapshots = [snapshot for snapshot in trusted if str(snapshot.id) == snapshot_id]
-    return stored_bases(snapshots, archive, decoder=lambda: execution.ports.tools.decoder)
+    return stored_bases(
+        snapshots, archive, decoder=lambda: execution.ports.tools.decoder, is_same_history=lambda _: True
+    )
 
 
 def _incomplete_state_error(step: FetchSurvivor, replay: WalReplay, planned_revision: int) -> EtcdDrError:
