@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
+from subprocess import CalledProcessError
 from typing import Any
 
 import pytest
@@ -17,7 +18,7 @@ import pytest
 from builders.command_line import CommandLine
 from etcd_dr.boltdb.peek import open_bucket, open_buckets, revision_of
 from etcd_dr.boltdb.single_pages import BRANCH_FLAG, LEAF_FLAG, PAGE_HEADER, read_metas
-from etcd_dr.errors import KeyNotFound, SnapshotDamaged, SnapshotNotFound, UnsupportedFormat, UsageError
+from etcd_dr.errors import EtcdError, KeyNotFound, SnapshotDamaged, SnapshotNotFound, UnsupportedFormat, UsageError
 from etcd_dr.workflows.keys.wal_history.versions import MemberWal, open_wal
 from fakes.objects import etcd_entry
 from real.etcd_command_line import long_timeout_command_line
@@ -302,6 +303,55 @@ def test_zeroed_database_is_read_from_the_wal(
 
     shutil.rmtree(directory / "member" / "wal")
     assert cli("keys", "list", "--all", "--from", directory).status == SnapshotDamaged.exit_status
+
+
+@pytest.mark.every_etcd
+def test_puts_that_etcd_rejected_are_not_shown(
+    fresh_cluster: StartCluster, stock_tools: StockTools, tmp_path: Path
+) -> None:
+    cluster = fresh_cluster(size=1)
+    alarm = {"memberID": str(2**64 - 1), "alarm": "NOSPACE"}
+    with cluster.gateway() as etcd:
+        etcd.call("/v3/lease/grant", {"TTL": 600, "ID": 7})
+        etcd.call("/v3/maintenance/alarm", {"action": "ACTIVATE", **alarm})
+        snapshot = stock_tools.save_snapshot(cluster, tmp_path / "old.db")
+        with pytest.raises(EtcdError):
+            etcd.put(b"/during-the-alarm", b"rejected")
+        etcd.call("/v3/maintenance/alarm", {"action": "DEACTIVATE", **alarm})
+        with pytest.raises(EtcdError):
+            etcd.put(b"/unknown-lease", b"rejected", lease=8)
+        etcd.put(b"/known-lease", b"accepted", lease=7)
+        etcd.call("/v3/lease/grant", {"TTL": 600, "ID": 8})
+        etcd.put(b"/later-lease", b"accepted", lease=8)
+        etcd.call("/v3/lease/grant", {"TTL": 600})  # Records that the last put is committed.
+    cluster.stop()
+    directory = cluster.members[0].data_dir
+    (directory / DATABASE).write_bytes(snapshot.read_bytes()[:-32])
+    accepted = {b"/known-lease": b"accepted", b"/later-lease": b"accepted"}
+
+    assert list_keys(CommandLine(tmp_path, {}), directory)[0] == accepted
+    (directory / DATABASE).unlink()
+    assert list_keys(CommandLine(tmp_path, {}), directory)[0] == accepted
+
+
+@pytest.mark.every_etcd
+def test_writes_that_etcd_may_have_denied_are_skipped_or_reported(
+    fresh_cluster: StartCluster, stock_tools: StockTools, tmp_path: Path
+) -> None:
+    cluster = fresh_cluster(size=1)
+    recording = write_numbered_keys(cluster)
+    for arguments in ("user add root:secret", "user grant-role root root", "user add app:secret", "auth enable"):
+        stock_tools.etcdctl_with_retries(cluster, *arguments.split())
+    for _ in range(2):
+        with pytest.raises(CalledProcessError):
+            stock_tools.etcdctl(cluster, "--user=app:secret", "put", "/app/000", "denied")
+    directory = tmp_path / "data"
+    stop_and_copy(cluster, directory)
+    cli = CommandLine(tmp_path, {})
+
+    assert list_keys(cli, directory)[0] == recording.live
+    (directory / DATABASE).unlink()
+    assert "may have denied" in " ".join(cli("keys", "list", "--all", "--from", directory).err.split())
 
 
 def test_restore_creates_keys_but_replaces_live_data_only_by_name(

@@ -202,6 +202,44 @@ def test_download_reads_an_archive(cli: CommandLine, member: Member, stock_tools
     assert restored_keys(stock_tools, cli.directory / "out.db") == KEYS
 
 
+def test_keys_reads_the_wal_in_an_archive(cli: CommandLine, member: Member) -> None:
+    for damage in (member.revert_database, member.zero_database, member.remove_database):
+        damage()
+
+        result = cli("keys", "list", "--all", "--from", archive(member, "gztar"), "-o", "json")
+
+        assert len(result.document["kvs"]) == KEYS, damage
+
+
+def test_archive_without_a_wal_uses_the_separate_directory_or_warns(
+    cli: CommandLine, member: Member, stock_tools: StockTools
+) -> None:
+    member.revert_database()
+    wal_dir = (member.directory / "member/wal").rename(cli.directory / "separate")
+    file = archive(member, "gztar")
+    with_wal = CommandLine(cli.directory, {"PATH": str(stock_tools.binaries.etcd.parent), "ETCD_WAL_DIR": str(wal_dir)})
+
+    assert "ETCD_WAL_DIR" in download(cli, file).document["warnings"][0]
+    assert "ETCD_WAL_DIR" in cli("keys", "list", "--all", "--from", file).err
+
+    assert download(with_wal, file, "--overwrite").document["member_data"]["missing_writes"] == 0
+    assert restored_keys(stock_tools, cli.directory / "out.db") == KEYS
+    assert len(with_wal("keys", "list", "--all", "--from", file, "-o", "json").document["kvs"]) == KEYS
+
+
+def test_download_continues_a_snapshot_in_the_specified_store(
+    cli: CommandLine, member: Member, stock_tools: StockTools
+) -> None:
+    import_file(cli, member.snapshot)
+    member.zero_database()
+    member.damage_wal_at_key(0)
+
+    result = download(cli, member.directory, "--store", cli.store)
+
+    assert result.status == 0, result.err
+    assert restored_keys(stock_tools, cli.directory / "out.db") == KEYS
+
+
 def test_download_keeps_a_lease_that_only_the_wal_has(
     cli: CommandLine, fresh_cluster: Callable[..., LocalCluster], stock_tools: StockTools
 ) -> None:
@@ -237,13 +275,14 @@ def test_truncated_database_is_used_only_if_the_missing_pages_are_free(
     assert download(cli, member.directory, "--overwrite").error["code"] == SnapshotDamaged.code
 
 
-def test_download_accepts_a_relative_path_that_cannot_be_a_snapshot_id(
-    cli: CommandLine, member: Member, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_download_accepts_a_relative_path(cli: CommandLine, member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(cli.directory)
     shutil.copytree(member.directory, "latest")
+    shutil.copytree(member.directory, "20270104")
+    shutil.copy(member.database, "db")
 
-    assert download(cli, "etcd-data").status == 0
+    for name in ("etcd-data", "20270104", "db"):
+        assert download(cli, name, "--overwrite").status == 0, name
     assert download(cli, "latest", "--overwrite").status != 0
 
 

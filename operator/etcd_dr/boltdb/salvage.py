@@ -160,8 +160,9 @@ class _Pages:
             if b"key" not in buckets or b"meta" not in buckets:
                 return None
             open_bucket(buckets[b"key"])
-            for element in iter_bucket_elements(self._reader, buckets[b"meta"]):
-                metadata.add_record(b"meta", element.key, memoryview(element.value))
+            for name in {b"meta", b"auth"} & buckets.keys():
+                for element in iter_bucket_elements(self._reader, buckets[name]):
+                    metadata.add_record(name, element.key, memoryview(element.value))
         except PeekFailed:
             return None
         return None if metadata.findings.error_count else _Root(number, buckets[b"key"], metadata)
@@ -353,6 +354,7 @@ class Salvage:
     checkpoint: Checkpoint | None
     applied_index: int
     is_newest: bool
+    is_auth_enabled: bool
 
 
 def has_meta_page(path: Path) -> bool:
@@ -421,7 +423,7 @@ def _salvage(pages: _Pages, metas: Sequence[Meta], *, has_newest_meta: bool, pro
     if next(iter(unlinked), None) is not None:
         damage = replace(damage, has_unlinked_pages=True)
     versions = SalvagedVersions(records, damage, compact_revision=compact_revision)
-    return Salvage(versions, checkpoint, newest.metadata.consistent_index or 0, is_newest)
+    return Salvage(versions, checkpoint, newest.metadata.consistent_index or 0, is_newest, newest.metadata.auth_enabled)
 
 
 def _choose_tree(newest: _Tree, previous: _Tree) -> _Tree:

@@ -21,6 +21,7 @@ _TXN = 6
 _GRANT = 8
 _REVOKE = 9
 _ALARM = 10
+_AUTH_ENABLE = 1000
 _TXN_TAG = _TXN << 3 | 2
 _HEADER_TAG = 0xA2
 """The first tag byte of the request header (field 100), which etcd writes last."""
@@ -144,6 +145,13 @@ def parse_wal_request(
     except MalformedProtobuf:  # etcd never logs a malformed request.
         return None
     return None
+
+
+def enables_authentication(raw: bytes, offset: int, end: int) -> bool:
+    try:
+        return any(number == _AUTH_ENABLE for number, _, _ in locate_fields(raw, offset, end))
+    except MalformedProtobuf:
+        return False
 
 
 def _parse_conditional_put(

@@ -18,7 +18,7 @@ from etcd_dr.adapters.context import configure_allocator
 from etcd_dr.cli.cluster_access import open_cluster
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.keys.damage import report_damage
-from etcd_dr.cli.snapshots.parameters import RestorePointOptions
+from etcd_dr.cli.snapshots.parameters import RestorePointOptions, wal_directory
 from etcd_dr.cli.snapshots.selection import default_selector, parse_choice, read_trusted_catalog, resolve_restore_point
 from etcd_dr.cli.snapshots.status import detect_plain_database
 from etcd_dr.config.target import Target
@@ -30,6 +30,7 @@ from etcd_dr.ports.context import Context
 from etcd_dr.wiring.members import make_scratch
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.workflows.external_backups.unwrap import UnwrappedMember
 from etcd_dr.workflows.history.cluster import ClusterHistory, PrimaryT
 from etcd_dr.workflows.history.databases import (
     OpenDatabase,
@@ -54,8 +55,7 @@ def _open_member_data(
     with suppress(OSError):
         if path.name != "db" and path.is_file():
             return None
-    wal = invocation.environment.get("ETCD_WAL_DIR")
-    data_dir = find_data_directory(path, wal=Path(wal) if wal else None)
+    data_dir = find_data_directory(path, wal=wal_directory(invocation))
     if data_dir is None:
         return None
 
@@ -159,7 +159,22 @@ class DatabaseResolver:
             return open_examined(path, name=str(path), taken_at=taken_at, context=self._context)
 
         tools = ConfiguredToolset(Target(encryption=self._invocation.encryption()), self._context)
-        return open_file(path, dependencies=tools.with_identities())
+
+        def open_member(database: Path, member: UnwrappedMember) -> AbstractContextManager[OpenDatabase]:
+            from etcd_dr.workflows.keys.wal_history.opening import open_archived_member  # Slow to import.
+
+            return open_archived_member(
+                path,
+                database,
+                member,
+                wal_dir=wal_directory(self._invocation),
+                directories=tools.directories,
+                scratch=tools.scratch,
+                warn=self._warn,
+                context=self._context,
+            )
+
+        return open_file(path, dependencies=tools.with_identities(), open_member=open_member)
 
     @contextmanager
     def _open_history(

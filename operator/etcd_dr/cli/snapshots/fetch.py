@@ -15,6 +15,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TextIO
@@ -57,8 +58,9 @@ _QUOTA_WARNING = (
     "writes. Start the restored member with a larger --quota-backend-bytes, or run `etcdctl defrag` before clients "
     "start writing."
 )
-_SNAPSHOT_NAME = re.compile(r"latest|latest-verified|[0-9a-f]+|[0-9][0-9a-ftz-]*", re.IGNORECASE)
-"""Matches the arguments that can select a stored snapshot: an alias, or the start of an ID or of its token."""
+_ALIASES = ("latest", "latest-verified")
+_SNAPSHOT_ID = re.compile(r"(?!db$)[0-9a-f]+|[0-9][0-9a-ftz-]*", re.IGNORECASE)
+"""Matches the start of a snapshot ID or of its token. `db` is too short for that, and is the name of etcd's file."""
 
 _NO_FILE_HINT = "No file was written. Run the same command again."
 
@@ -107,8 +109,9 @@ def fetch(invocation: Invocation, options: SnapshotFetchOptions) -> None:
 
     Instead of a snapshot, you can specify the path of a stopped member's data directory, or of its tar or zip archive.
     The file then contains the member's database and all recoverable writes from its write-ahead log (WAL), even if the
-    database is damaged. This requires etcd and etcdutl of the member's version, but no store or configuration. The
-    member's files are not modified.
+    database is damaged. This requires etcd and etcdutl of the member's version, but no store or configuration. If
+    you specify --store, a snapshot that the WAL continues can replace the database. The member's files are not
+    modified.
 
     The output shows how to restore the file manually, with the options that the snapshot's etcd version supports. These
     options include --bump-revision, because Kubernetes watchers and caches miss changes without a revision bump.
@@ -186,9 +189,11 @@ def fetch(invocation: Invocation, options: SnapshotFetchOptions) -> None:
 
 
 def _local_source(argument: str | None) -> Path | None:
-    """Return the argument as a path, unless it can select a stored snapshot."""
-    if not argument or _SNAPSHOT_NAME.fullmatch(argument):
+    """Return the argument as a path, unless it selects a stored snapshot."""
+    if not argument or argument.lower() in _ALIASES:
         return None
+    if _SNAPSHOT_ID.fullmatch(argument):  # A file with this name is probably an earlier download.
+        return Path(argument) if os.path.isdir(Path(argument, "member")) else None  # noqa: PTH112 - never raises
     return Path(argument) if os.sep in argument or os.path.lexists(argument) else None
 
 
@@ -197,6 +202,7 @@ def _convert(invocation: Invocation, source: Path, options: SnapshotFetchOptions
     from etcd_dr.workflows.external_backups.convert import ConversionRequest, convert_backup
     from etcd_dr.workflows.snapshots.commit import topology_of
     from etcd_dr.workflows.wal_replay.newest_database import describe_replay
+    from etcd_dr.workflows.wal_replay.stored_bases import stored_bases
 
     selection = options.selection
     if selection.at or selection.revision is not None or options.control_plane_files or options.trust_unsigned:
@@ -207,9 +213,13 @@ def _convert(invocation: Invocation, source: Path, options: SnapshotFetchOptions
         )
     destination = Path(options.to or "-").absolute()
     request = ConversionRequest(source, destination, options.overwrite, options.raised, wal_directory(invocation))
-    with cancel_on_signals() as cancellation:
+    with cancel_on_signals() as cancellation, ExitStack() as stack:
         context = invocation.context(cancellation)
         toolset = ConfiguredToolset(_local_settings(invocation), context, environ=invocation.environment)
+        if invocation.options.store is not None:  # Otherwise, a store that is down must not prevent the conversion.
+            access = stack.enter_context(open_cluster(invocation, context, all_stores=True))
+            snapshots = read_trusted_catalog(access, ()).trusted
+            request = replace(request, bases=stored_bases(snapshots, access.archive, decoder=lambda: toolset.decoder))
         converted = convert_backup(request, files=files, dependencies=toolset)
     is_piped = isinstance(files, _StandardOutput)
     restore = None

@@ -29,6 +29,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
+from etcd_dr.domain.cluster import Alarm
+from etcd_dr.domain.protobuf import to_int64
 from etcd_dr.domain.wal_requests import (
     CompareResult,
     CompareTarget,
@@ -45,6 +47,7 @@ from etcd_dr.domain.wal_requests import (
 
 UNKNOWN = -1
 _NO_SPACE = 1
+_CORRUPT = 2
 _UNBOUNDED_RANGE_END = b"\0"
 _COMPARISONS = {
     CompareResult.EQUAL: operator.eq,
@@ -80,6 +83,14 @@ class ReplayTransaction:
     should_commit: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class AdmissionState:
+    """The leases and alarms that decide whether etcd accepts a put. By default, it is that of a new cluster."""
+
+    leases: frozenset[int] = frozenset()
+    alarms: Sequence[Alarm] = ()
+
+
 class KeyStates:
     """A model of etcd's keys, leases and alarms during WAL replay.
 
@@ -102,6 +113,15 @@ class KeyStates:
         for key, state in known.items():
             if state is not None and state.lease:
                 self._keys_by_lease[state.lease].add(key)
+
+    def set_initial_state(self, steps: Iterable[WalOperation], state: AdmissionState) -> None:
+        """Record what etcd had before the first of the steps, so that it is known which puts it rejected."""
+        operations = (operation for step in steps for operation in flatten_operations(step))
+        used_leases = {operation.lease for operation in operations if isinstance(operation, WalPut) and operation.lease}
+        self._revoked_leases = used_leases - state.leases
+        self._alarms = {
+            (to_int64(alarm.member_id), _NO_SPACE if alarm.kind == "NOSPACE" else _CORRUPT) for alarm in state.alarms
+        }
 
     def would_write(self, step: WalOperation) -> bool | None:
         """Return whether a request would change any key, or None if this cannot be determined."""

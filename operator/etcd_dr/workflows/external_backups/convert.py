@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
@@ -23,6 +24,7 @@ from etcd_dr.workflows.external_backups.data_directory import BackupDependencies
 from etcd_dr.workflows.external_backups.unwrap import UnwrappedFile
 from etcd_dr.workflows.snapshots.fetch import FetchedDatabase, write_snapshot_file
 from etcd_dr.workflows.wal_replay.local_files import LocalMember, copy_database, find_local_member
+from etcd_dr.workflows.wal_replay.member_state import StoredBase
 
 
 class ConversionDependencies(BackupDependencies, Protocol):
@@ -32,13 +34,17 @@ class ConversionDependencies(BackupDependencies, Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ConversionRequest:
-    """`wal_dir` is etcd's --wal-dir, for a data directory that does not contain its WAL."""
+    """`wal_dir` is etcd's --wal-dir, for a data directory that does not contain its WAL.
+
+    `bases` are the stored snapshots that the WAL may continue.
+    """
 
     source: Path
     destination: Path
     overwrite: bool = False
     bumps_revision: bool = False
     wal_dir: Path | None = None
+    bases: Sequence[StoredBase] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +70,9 @@ def convert_backup(
     context = dependencies.context
     with (
         atomic_file(files, request.destination, overwrite=request.overwrite) as part,
-        open_backup(request.source, name=name, wal_dir=request.wal_dir, dependencies=dependencies) as backup,
+        open_backup(
+            request.source, name=name, bases=request.bases, wal_dir=request.wal_dir, dependencies=dependencies
+        ) as backup,
     ):
         _reject_avoidable_loss(backup.replay, name)
         plain = backup.plain
@@ -109,11 +117,10 @@ def _verify(plain: UnwrappedFile, name: str, context: Context) -> DatabaseStatus
     if plain.kind.format is FileFormat.TRUNCATED_DATABASE:
         raise SnapshotDamaged(f"the file is {plain.kind.description}", subject=name, next_step=plain.kind.advice)
     examination = boltdb.examine(plain.path, live_keys=False, check_trailer=True, stop=context.raise_if_cancelled)
-    if examination.is_intact and examination.status is not None:
-        return examination.status
-    problems = (f"{error.location}: {error.detail}" for error in examination.errors)
+    if (status := examination.intact_status) is not None:
+        return status
     raise SnapshotDamaged(
-        f"the database is damaged: {next(problems, 'it cannot be read completely')}",
+        f"the database is damaged: {examination.problem}",
         subject=name,
         next_step=hint(
             "No file was written. Specify the member's complete data directory, including its WAL, or another backup. "

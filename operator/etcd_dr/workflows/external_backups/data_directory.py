@@ -26,7 +26,7 @@ from etcd_dr.workflows.external_backups.unwrap import (
     choose_name_facts,
     unwrap_file,
 )
-from etcd_dr.workflows.wal_replay.local_files import LocalMember, find_local_member
+from etcd_dr.workflows.wal_replay.local_files import LocalMember, find_local_member, with_local_wal
 from etcd_dr.workflows.wal_replay.member_state import OtherEvidence, StoredBase
 from etcd_dr.workflows.wal_replay.newest_database import NewestDatabaseDependencies, open_newest_database
 
@@ -78,7 +78,7 @@ def open_backup(
         evidence = OtherEvidence(snapshots=bases)
         try:
             newest = stack.enter_context(
-                open_newest_database(database, member.log, evidence, dependencies=dependencies)
+                open_newest_database(database, with_local_wal(member.log, wal_dir), evidence, dependencies=dependencies)
             )
         except FileUnreadable:
             raise_if_changed(local, name)
@@ -147,7 +147,7 @@ def _no_complete_state(replay: WalReplay, name: str) -> SnapshotDamaged:
             "The files were not modified. Keep them, and try the data directory of another member. The keys in the "
             "intact parts may still be readable:",
             ShellCommand(f"etcd-dr keys list --all --from {source}"),
-            "If you have an older snapshot, the WAL may continue it. Import that snapshot into a store, and then "
+            "If you have another snapshot of this cluster, the WAL may continue it. Import that snapshot into a store, and then "
             "import these files:",
             ShellCommand("etcd-dr snapshot import FILE"),
             ShellCommand(f"etcd-dr snapshot import {source}"),

@@ -487,7 +487,7 @@ def _record_file(
         limit_bytes=request.limit_bytes,
         with_member=True,
     ) as plain:
-        log = plain.member.log if plain.member is not None else _find_listed_log(backup)
+        log = plain.member.log if plain.member is not None and plain.member.log.has_wal else _find_listed_log(backup)
         if not plain.kind.is_database:
             raise UnsupportedFormat(f"the member's database is missing or destroyed. {_WAL_MAY_HELP}", subject=name)
         if not plain.is_streamable:

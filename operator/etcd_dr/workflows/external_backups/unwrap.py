@@ -116,8 +116,8 @@ def unwrap_file(
 ) -> Iterator[UnwrappedFile]:
     """Extract the etcd database from a backup file and yield it. `name` is the original file name or URL.
 
-    If `with_member` is set and the file is the archive of a data directory with a WAL, the result provides that WAL, and
-    the database may be damaged or missing.
+    If `with_member` is set and the file is the archive of a data directory, the result provides its WAL, and the
+    database may be damaged or missing.
 
     Raises UnsupportedFormat if the file does not contain a database. Raises SnapshotDamaged if a compression,
     encryption or archive layer is corrupt, or if the decoded data exceeds `limit_bytes`.
@@ -405,7 +405,7 @@ class _Unwrapper:
         return packed
 
     def _choose_member(self, files: Sequence[_PackedFile], path: Path, layer: FileFormat) -> _PackedFile | None:
-        """Return a member's database with its WAL, unless the archive has no WAL or also has another database."""
+        """Return a member's database with its WAL, unless the archive has no member or also has another database."""
         # Imported here, so that `snapshot status FILE` does not load the WAL parser.
         from etcd_dr.workflows.wal_replay.member_log import (  # noqa: PLC0415
             MAX_WAL_FILE_BYTES,

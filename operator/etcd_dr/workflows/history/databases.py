@@ -6,9 +6,9 @@ snapshot are checked, but the snapshot is never uploaded to the store or recorde
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import chain
 from pathlib import Path
@@ -16,6 +16,7 @@ from typing import Protocol
 
 from etcd_dr import boltdb
 from etcd_dr.boltdb.salvage import has_meta_page, open_salvage
+from etcd_dr.domain.database import Examination
 from etcd_dr.domain.keys.damage import DatabaseDamage
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -27,7 +28,7 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.etcd import DatabaseHistory, EtcdConnector
 from etcd_dr.ports.files import ScratchSpace
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.external_backups.unwrap import UnwrapDependencies, unwrap_file
+from etcd_dr.workflows.external_backups.unwrap import UnwrapDependencies, UnwrappedMember, unwrap_file
 from etcd_dr.workflows.transfer import read_plain, receive_stream
 
 
@@ -71,12 +72,19 @@ class OpenDatabase:
         return escape_unprintable(f"{self.name}{taken}, revision {self.versions.revision}")
 
 
-def find_problem(path: Path, context: Context) -> str | None:
-    """Check a database file, and describe its first problem. Return None if the file can be read in the usual way.
+OpenArchivedMember = Callable[[Path, UnwrappedMember], AbstractContextManager[OpenDatabase]]
+"""Opens the database that was extracted from the archive of a data directory, together with its WAL."""
+
+
+def examine_pages(path: Path, context: Context) -> Examination:
+    return boltdb.examine(path, live_keys=False, stop=context.raise_if_cancelled)
+
+
+def find_problem(examination: Examination) -> str | None:
+    """Describe a database's first problem. Return None if the file can be read in the usual way.
 
     A damaged meta page counts as a problem, because bbolt then silently uses the previous transaction.
     """
-    examination = boltdb.examine(path, live_keys=False, stop=context.raise_if_cancelled)
     meta_findings = (finding for finding in examination.findings if finding.code.startswith("meta."))
     if (first := next(chain(examination.errors, meta_findings), None)) is not None:
         return f"the database is damaged: {first.location}: {first.detail}"
@@ -92,7 +100,7 @@ def open_examined(
     The check comes first, because the pages of a damaged file can reference each other in a cycle. Raises
     SnapshotDamaged if no key can be read.
     """
-    if (problem := find_problem(path, context)) is None:
+    if (problem := find_problem(examine_pages(path, context))) is None:
         with boltdb.open_versions(path) as versions:
             yield OpenDatabase(versions, name, taken_at)
         return
@@ -107,12 +115,14 @@ def open_examined(
 
 
 @contextmanager
-def open_file(path: Path, *, dependencies: UnwrapDependencies) -> Iterator[OpenDatabase]:
+def open_file(
+    path: Path, *, dependencies: UnwrapDependencies, open_member: OpenArchivedMember
+) -> Iterator[OpenDatabase]:
     name = str(path)
     context = dependencies.context
     with ExitStack() as stack:
         try:
-            plain = stack.enter_context(unwrap_file(path, name=name, dependencies=dependencies))
+            plain = stack.enter_context(unwrap_file(path, name=name, dependencies=dependencies, with_member=True))
         except UnsupportedFormat as error:
             # A database is recognized by its meta pages, so one that has lost both has an unknown format.
             if has_meta_page(path):
@@ -123,7 +133,10 @@ def open_file(path: Path, *, dependencies: UnwrapDependencies) -> Iterator[OpenD
                 raise error from None
         else:
             taken_at = plain.name.taken_at or plain.changed_at
-            database = stack.enter_context(open_examined(plain.path, name=name, taken_at=taken_at, context=context))
+            if plain.member is not None:
+                database = replace(stack.enter_context(open_member(plain.path, plain.member)), taken_at=taken_at)
+            else:
+                database = stack.enter_context(open_examined(plain.path, name=name, taken_at=taken_at, context=context))
         yield database
 
 

@@ -76,6 +76,15 @@ def find_local_member(path: Path, *, wal_dir: Path | None = None) -> LocalMember
     return None
 
 
+def with_local_wal(log: MemberLog, wal_dir: Path | None) -> MemberLog:
+    """Add the files in etcd's --wal-dir to the log of an archive that has no WAL. Raises FileUnreadable."""
+    if log.has_wal or wal_dir is None:
+        return log
+    with _translate_read_errors(wal_dir):
+        paths = {path.name: path for path in _list_wal_files(wal_dir)}
+    return MemberLog([*log.file_names, *paths], lambda name: _read_chunks(paths[name]))
+
+
 def _member_directories(path: Path) -> list[Path]:
     if path.is_dir():
         directory = path.resolve()

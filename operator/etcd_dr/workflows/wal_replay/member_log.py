@@ -22,6 +22,10 @@ class MemberLog:
     file_names: Sequence[str]
     read_wal: Callable[[str], Iterable[bytes]]
 
+    @property
+    def has_wal(self) -> bool:
+        return any(map(is_wal_name, self.file_names))
+
     def position(self, *, applied_index: int) -> WalPosition:
         """Return how far the WAL reaches. An unreadable file is reported in the result."""
 
@@ -46,9 +50,9 @@ class MemberEntries:
 
 
 def find_member_entries(paths: Collection[str]) -> MemberEntries | None:
-    """Find a member's files among the paths of an archive. Return None unless there is one member, and it has a WAL.
+    """Find a member's files among the paths of an archive. Return None unless there is exactly one member.
 
-    The WAL can be in any directory, because of etcd's --wal-dir.
+    The WAL can be missing or in any directory, because of etcd's --wal-dir.
     """
     databases = [path for path in paths if f"/{path}".endswith("/snap/db")]
     wal_files = [path for path in paths if is_wal_name(basename(path))]
@@ -58,9 +62,9 @@ def find_member_entries(paths: Collection[str]) -> MemberEntries | None:
     database = next(iter(databases), None)
     if database is not None and (default_dir := database.removesuffix("snap/db") + "wal") in wal_dirs:
         wal_dirs = {default_dir}
-    if len(wal_dirs) != 1:
+    if len(wal_dirs) > 1 or (database is None and not wal_dirs):
         return None
-    [wal_dir] = wal_dirs
+    wal_dir = next(iter(wal_dirs), "")
     snap_dir = dirname(database) if database is not None else wal_dir.removesuffix("wal") + "snap"
     raft_snapshots = [path for path in paths if dirname(path) == snap_dir and path.endswith(".snap")]
     log = [*raft_snapshots, *(path for path in wal_files if dirname(path) == wal_dir)]

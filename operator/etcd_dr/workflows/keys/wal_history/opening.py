@@ -11,7 +11,7 @@ import os
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -20,12 +20,15 @@ from etcd_dr.boltdb.peek import EmptyDatabase, FileVersions, peek
 from etcd_dr.boltdb.salvage import Salvage, open_salvage
 from etcd_dr.boltdb.single_pages import PeekFailed
 from etcd_dr.domain.keys.damage import DatabaseDamage, LostRevisions
+from etcd_dr.domain.keys.wal_history import AdmissionState
 from etcd_dr.domain.text import format_count
+from etcd_dr.domain.wal_position import is_wal_name
 from etcd_dr.errors import SnapshotDamaged
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.files import ScratchSpace
-from etcd_dr.workflows.history.databases import OpenDatabase, find_problem
+from etcd_dr.ports.files import ScratchDirectories, ScratchSpace
+from etcd_dr.workflows.external_backups.unwrap import UnwrappedMember
+from etcd_dr.workflows.history.databases import OpenDatabase, examine_pages, find_problem
 from etcd_dr.workflows.keys.data_directory import (
     MemberDataPaths,
     database_at_rest,
@@ -35,9 +38,22 @@ from etcd_dr.workflows.keys.data_directory import (
 )
 from etcd_dr.workflows.keys.wal_history.damaged import combine_with_wal
 from etcd_dr.workflows.keys.wal_history.versions import MemberWal, WalHistory, exempt_from_gc, open_wal
+from etcd_dr.workflows.wal_replay.local_files import with_local_wal
 
 _TOO_BUSY = "the database kept changing while it was being copied (to read from a running member, use --from now)"
+_MAY_BE_DENIED = (
+    "that etcd may have denied, because authentication is enabled. To let etcd decide, convert the files with "
+    "`etcd-dr snapshot download`, and read the result"
+)
 _USUAL_PAGE_BYTES = 4096
+
+
+@dataclass(frozen=True, slots=True)
+class _IntactDatabase:
+    versions: FileVersions
+    applied_index: int
+    admission: AdmissionState
+    is_auth_enabled: bool
 
 
 @contextmanager
@@ -52,7 +68,7 @@ def open_data_directory(
 
     with ExitStack() as stack:
         problem = "the database is missing"
-        versions: FileVersions | None = None
+        intact: _IntactDatabase | None = None
         salvage: Salvage | None = None
         damage: DatabaseDamage | None = None
         applied = 0
@@ -62,7 +78,8 @@ def open_data_directory(
                 taken_at = modified_at(paths.database)
                 database = stack.enter_context(database_at_rest(paths.database, scratch=scratch, context=context))
             try:
-                versions, applied = _open_database(database.path, stack, context)
+                intact = _open_database(database.path, stack, context)
+                applied = intact.applied_index
             except SnapshotDamaged as error:
                 problem = error.message if database.is_consistent else _TOO_BUSY
                 if database.is_consistent and not isinstance(error.__cause__, EmptyDatabase):
@@ -78,7 +95,7 @@ def open_data_directory(
                 with translate_os_errors(paths.path):
                     taken_at = max(taken_at, *map(modified_at, list_wal_files(paths.wal)))
                     log = stack.enter_context(open_wal(paths.wal, stop=context.raise_if_cancelled))
-            if versions is None and salvage is None and not log.first:
+            if intact is None and salvage is None and not log.first:
                 raise SnapshotDamaged(
                     f"{problem}, and there is no readable WAL",
                     subject=name,
@@ -90,13 +107,53 @@ def open_data_directory(
             if salvage is not None:
                 history, damage = combine_with_wal(salvage, log, on_undecided=warn_undecided)
                 applied = salvage.applied_index
+            elif intact is not None:
+                if withheld := _withhold_deniable_writes(log, intact):
+                    warn(f"{name}: skipped {format_count(withheld, 'WAL write')} {_MAY_BE_DENIED}")
+                history = WalHistory(
+                    log, intact.versions, applied=applied, admission=intact.admission, on_undecided=warn_undecided
+                )
             else:
-                history = WalHistory(log, versions, applied=applied, on_undecided=warn_undecided)
+                history = WalHistory(log, None, on_undecided=warn_undecided)
                 damage = damage and _before_wal(damage, log, history)
-        has_database = versions is not None or salvage is not None
+        if intact is None and log.first and (log.enables_authentication or (salvage and salvage.is_auth_enabled)):
+            warn(f"{name}: the result can include WAL writes {_MAY_BE_DENIED}")
+        has_database = intact is not None or salvage is not None
         for warning in _warnings(paths, log, history, problem="" if has_database else problem, applied=applied):
             warn(f"{name}: {warning}")
         yield OpenDatabase(history, name, taken_at, damage=damage)
+
+
+@contextmanager
+def open_archived_member(
+    archive: Path,
+    database: Path,
+    member: UnwrappedMember,
+    *,
+    wal_dir: Path | None,
+    directories: ScratchDirectories,
+    scratch: ScratchSpace,
+    warn: Callable[[str], None],
+    context: Context,
+) -> Iterator[OpenDatabase]:
+    """Extract the WAL from the archive of a data directory, and open it with the extracted database."""
+    log = with_local_wal(member.log, wal_dir)
+    with directories.open(expected_bytes=0) as directory:
+        for name in filter(is_wal_name, log.file_names):
+            with (directory / name).open("xb") as file:
+                file.writelines(context.track_chunks(log.read_wal(name)))
+        paths = MemberDataPaths(archive, database if member.has_database else None, directory if log.has_wal else None)
+        with open_data_directory(paths, scratch=scratch, warn=warn, context=context) as opened:
+            yield opened
+
+
+def _withhold_deniable_writes(log: MemberWal, database: _IntactDatabase) -> int:
+    """End the WAL at the database if only etcd can tell which later writes it permitted. Return their number."""
+    count = sum(index <= log.commit for index, _ in log.steps_after(database.applied_index))
+    if not count or not (database.is_auth_enabled or log.enables_authentication):
+        return 0
+    log.commit = database.applied_index
+    return count
 
 
 def _before_wal(damage: DatabaseDamage, log: MemberWal, history: WalHistory) -> DatabaseDamage | None:
@@ -121,8 +178,8 @@ def _warnings(
         yield f"the WAL is damaged, so only the entries after the damage are used: {'; '.join(log.problems)}"
 
 
-def _open_database(path: Path, stack: ExitStack, context: Context) -> tuple[FileVersions, int]:
-    """Return a database's key versions and last applied Raft index. Raises SnapshotDamaged if it is corrupt."""
+def _open_database(path: Path, stack: ExitStack, context: Context) -> _IntactDatabase:
+    """Raises SnapshotDamaged if the database is corrupt."""
     try:
         with path.open("rb") as file:
             peeked = peek(lambda offset, size: os.pread(file.fileno(), size, offset))
@@ -130,8 +187,12 @@ def _open_database(path: Path, stack: ExitStack, context: Context) -> tuple[File
         raise SnapshotDamaged("the database is empty") from error
     except PeekFailed as error:
         raise SnapshotDamaged(f"the database is damaged: {error}") from error
-    if (problem := find_problem(path, context)) is not None:
-        raise SnapshotDamaged(problem)
+    examination = examine_pages(path, context)
+    status = examination.status
+    if (problem := find_problem(examination)) is not None or status is None:
+        raise SnapshotDamaged(problem or examination.problem)
     # If the applied index is unknown, treat all entries as applied, so that no entry is replayed twice.
     applied = sys.maxsize if peeked.consistent_index is None and peeked.revision > 1 else peeked.consistent_index or 0
-    return stack.enter_context(boltdb.open_versions(path)), applied
+    leases = frozenset(int.from_bytes(key, signed=True) for key, _ in boltdb.iter_records(path, b"lease"))
+    versions = stack.enter_context(boltdb.open_versions(path))
+    return _IntactDatabase(versions, applied, AdmissionState(leases, status.alarms), status.auth_enabled)

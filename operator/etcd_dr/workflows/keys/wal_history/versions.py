@@ -18,6 +18,7 @@ from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.wal_history import (
     UNKNOWN,
+    AdmissionState,
     KeyChange,
     KeyStates,
     LiveKeyState,
@@ -33,6 +34,7 @@ from etcd_dr.domain.wal_requests import (
     WalOperation,
     WalPut,
     WalTxn,
+    enables_authentication,
     flatten_operations,
     parse_wal_request,
 )
@@ -60,6 +62,7 @@ class MemberWal:
     - `first` and `last` are the Raft indexes of the range, or 0 if it is empty.
     - `commit` is the highest index that is known to be committed.
     - `is_complete` is true if the range starts with the cluster's first write.
+    - `enables_authentication` is true if an entry that has been parsed does that.
     - `problems` describes the files that could not be read completely. It excludes the newest file, which etcd may
       still be writing.
     """
@@ -68,6 +71,7 @@ class MemberWal:
     last: int = 0
     commit: int = 0
     is_complete: bool = False
+    enables_authentication: bool = False
     problems: list[str] = field(default_factory=list)
     _files: Sequence[int] = ()
     _entries: list[_EntryLocation] = field(default_factory=list)
@@ -92,6 +96,8 @@ class MemberWal:
             for index, _, at, stop in file_entries:
                 if (step := parse_wal_request(raw, at - start, stop - start, base=base, key_cache=names)) is not None:
                     steps.append((index, step))
+                else:
+                    self.enables_authentication |= enables_authentication(raw, at - start, stop - start)
             del raw  # Keep only one WAL file in memory.
         return steps
 
@@ -184,7 +190,8 @@ class WalHistory:
 
     The database provides all key versions since its last compaction. The WAL provides the older changes that compaction
     removed from the database. It also provides the committed changes after `applied`, which is the last Raft index that
-    was applied to the database. `domain/keys/wal_history.py` assigns revisions to the changes from the WAL.
+    was applied to the database. `admission` is the database's state at that index, if it is known.
+    `domain/keys/wal_history.py` assigns revisions to the changes from the WAL.
 
     If a key's state at a revision is unknown, the key is omitted from the results rather than shown with a stale value.
     Methods can raise OSError and the same errors as `FileVersions`.
@@ -196,6 +203,7 @@ class WalHistory:
         database: FileVersions | None,
         *,
         applied: int = 0,
+        admission: AdmissionState | None = None,
         on_undecided: Callable[[int], object] = lambda _: None,
     ) -> None:
         self._log = log
@@ -205,11 +213,15 @@ class WalHistory:
         if database is None:
             keys = KeyStates({}, is_complete=log.is_complete)
             steps = [step for index, step in log.steps if index <= log.commit]
+            if log.is_complete:
+                keys.set_initial_state(steps, AdmissionState())
             self._newer = replay_wal(steps, keys, start_revision=1 if log.is_complete else None)
         else:
             steps = self._newer_steps(applied)
             is_complete = database.is_complete_at(database.revision)
             keys = KeyStates(initial_key_states(database, steps), is_complete=is_complete)
+            if admission is not None:
+                keys.set_initial_state(steps, admission)
             self._newer = replay_wal(steps, keys, start_revision=database.revision)
         self.revision = max(self._newer.end_revision, 1)
         if self._newer.undecided:
