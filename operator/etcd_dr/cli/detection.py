@@ -77,11 +77,13 @@ def detect_for_recovery(
     stored_urls: Callable[[], Collection[str]],
     confirm: ConfirmNodes,
     lost: Collection[str] = (),
+    planned: Sequence[MemberListEntry] = (),
 ) -> tuple[Target, NodeDiscoveryResult]:
     """Detect all cluster nodes, and return the updated target and the discovery result.
 
     `stored` is the newest snapshot's member list, and `stored_urls` returns its URLs even if the user specified the
-    nodes. For `lost`, see `OldMachineInspector`. Raises NodeError, ConfigError or NothingPossible on failure.
+    nodes. For `lost`, see `OldMachineInspector`, and for `planned`, see `discover_for_recovery`. Raises NodeError,
+    ConfigError or NothingPossible on failure.
     """
     detector = _create_detector(invocation, target, context, stored_urls)
 
@@ -101,6 +103,7 @@ def detect_for_recovery(
             stored=stored,
             confirm=confirm_other_nodes,
             new_machines=new_machines,
+            planned=planned,
         )
     discovery = replace(discovery, nodes=with_new_machines(discovery.nodes, new_machines))
     if not discovery.nodes:

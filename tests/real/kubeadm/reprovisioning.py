@@ -55,12 +55,16 @@ def dry_run(user: User, flags: str = "") -> str:
     return " ".join(result.output.split())
 
 
-def run_until_killed(user: User, command: str, *, at: str = "", signal: str = "SIGKILL") -> Transcript:
-    """Run a command, and kill it at the next step whose ID contains `at`."""
+def mortal_program(user: User, *, at: str, signal: str = "SIGKILL") -> str:
+    """Return a command like `etcd-dr` that is killed at the next step whose ID contains `at`."""
     programs = user.machine.disk / f"opt/{RELEASE.name}/bin"
     (programs / "mortal").write_text((programs / "etcd-dr").read_text().replace("\nmain()\n", KILL_AFTER_EACH_STEP))
     (programs / "mortal").chmod(0o755)
-    program = f"KILL_AT={at} SIGNAL={signal} /opt/{RELEASE.name}/bin/mortal"
+    return f"KILL_AT={at} SIGNAL={signal} /opt/{RELEASE.name}/bin/mortal"
+
+
+def run_until_killed(user: User, command: str, *, at: str = "", signal: str = "SIGKILL") -> Transcript:
+    program = mortal_program(user, at=at, signal=signal)
     return user.run_in_terminal(f"{CREDENTIALS}\n{program} {command} {FLAGS} || exit")
 
 

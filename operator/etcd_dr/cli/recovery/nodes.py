@@ -15,6 +15,7 @@ from etcd_dr.cli.recovery.platform import RecoveryCli
 from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
 from etcd_dr.cli.wait_notices import WaitNotices
 from etcd_dr.config.target import Target
+from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, MemberListEntry, hosts_of, is_pod_hostname, routable_hosts
 from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, DistributionServer
 from etcd_dr.domain.platforms import PLATFORM_PACKAGES
@@ -103,6 +104,8 @@ def _discover_over_ssh(
     confirmed_servers: list[DiscoveredNode] = []
 
     def confirm(nodes: Sequence[DiscoveredNode], from_store: Sequence[DiscoveredNode]) -> None:
+        if archive is None:  # The addresses are from the user's own plan.
+            return
         notices.pause()
         servers = separate_api_servers(nodes, manifest) if plan is None else []
         _confirm_addresses(invocation, context, manifest, nodes, from_store, api_servers=servers)
@@ -113,7 +116,14 @@ def _discover_over_ssh(
     stored_urls = cache(partial(_stored_urls, archive))
     with notices.running():
         target, discovery = detect_for_recovery(
-            invocation, target, context, stored=stored, stored_urls=stored_urls, confirm=confirm, lost=lost
+            invocation,
+            target,
+            context,
+            stored=stored,
+            stored_urls=stored_urls,
+            confirm=confirm,
+            lost=lost,
+            planned=_planned_members(plan) if plan is not None else (),
         )
     target = _with_stored_platform(target, discovery.nodes, archive)
     blocking = [node for node in discovery.nodes if isinstance(node.error, NodeDenied) or node.is_uncertain]
@@ -138,6 +148,17 @@ def _stored_members(manifest: Manifest, plan: Plan | None) -> list[MemberListEnt
     names = {member.name for member in manifest.topology}
     hosts = {host for member in manifest.topology for host in hosts_of(member)}
     return [*manifest.topology, *(m for m in planned if m.name not in names and hosts.isdisjoint(hosts_of(m)))]
+
+
+def _planned_members(plan: Plan) -> list[MemberListEntry]:
+    """Return the members on the nodes that the plan acts on, under the names of those nodes."""
+    nodes = {step.node for step in plan.steps}
+    expected = plan.expected.members if plan.expected is not None else ()
+    members = [
+        *(Member(0, member.node, member.peer_urls, member.client_urls) for member in expected),
+        *(Member(0, member.node, member.peer_urls, ()) for member in plan.facts.members),
+    ]
+    return [member for member in members if member.name in nodes]
 
 
 def _with_stored_platform(target: Target, nodes: Sequence[DiscoveredNode], archive: Archive | None) -> Target:

@@ -85,11 +85,15 @@ def discover_for_recovery(
     stored: Sequence[MemberListEntry],
     confirm: ConfirmNodes,
     new_machines: Sequence[DiscoveredNode] = (),
+    planned: Sequence[MemberListEntry] = (),
 ) -> NodeDiscoveryResult:
     """Discover every node of the cluster and inspect its etcd setup.
 
     `endpoints` are the configured etcd endpoints, and `stored` is the newest snapshot's member list. Raises ConfigError
     if the snapshot and the running cluster have no member in common. Errors from `confirm` propagate.
+
+    Without a snapshot, the `planned` members of a recovery are added, because the recovery may have moved the only other
+    member list aside. They are also passed to `confirm`.
 
     The result omits any node whose address now belongs to one of `new_machines`.
     """
@@ -103,7 +107,9 @@ def discover_for_recovery(
         on_disk = inspector.members_on_disk(nodes[0]) if nodes else ()
         nodes = add_members(nodes, [*on_disk, *(Member(0, "", (), (url,)) for url in endpoints)])
     trusted = list(nodes)
-    if stored and not supersedes(members, stored):
+    if not stored:
+        nodes = add_members(trusted, planned)
+    elif not supersedes(members, stored):
         _raise_if_other_cluster(trusted, stored)
         nodes = add_members(trusted, stored)
     nodes = [_as_local(node, local) for node in nodes]

@@ -124,6 +124,16 @@ def test_discovers_nodes_and_confirms_addresses_known_only_from_the_store(
     assert f"192.0.2.{network.this_host}" not in network.logins
 
 
+@pytest.mark.parametrize(("on_disk", "confirmed"), [([], ["cp2", "cp3"]), (ALL, [])])
+def test_plan_lists_the_nodes_after_the_local_data_was_moved_aside(on_disk, confirmed):
+    network = Network(this_host=1, on_disk=on_disk)
+
+    discovery = discover_for_recovery(network, endpoints=(), stored=(), planned=members(ALL), confirm=network.confirm)
+
+    assert [node.name for node in discovery.nodes] == ["cp1", "cp2", "cp3"]
+    assert network.confirmed == confirmed
+
+
 def test_no_login_is_attempted_if_the_addresses_are_rejected():
     network = Network()
 
