@@ -4,6 +4,7 @@ A real member writes the database, and is killed after one more write. The last 
 Each round runs these commands, each in a new process:
 
 - verify: `etcd-dr snapshot status` on the intact file.
+- verify in the same program: the same check after the imports of a recovery, which `snapshot status` does not load.
 - search: finds the previous transaction, reads the WAL and compares the two. The file is hard-linked instead of copied,
   and the run ends where etcd would be started.
 - search and replay: also copies the file, lets etcdutl and etcd replay the WAL, and verifies the result.
@@ -45,12 +46,15 @@ import os, sys, tempfile
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
+from etcd_dr import boltdb
 from etcd_dr.domain.wal_replay.result import BaseState
 from etcd_dr.workflows.wal_replay.local_files import copy_database, find_local_member
 from etcd_dr.workflows.wal_replay.member_state import MemberFileAccess, OtherEvidence, build_member_state
 from fakes.context import fake_context
 
 member, tools, mode = Path(sys.argv[1]), Path(sys.argv[2]), sys.argv[3]
+if mode == "verify":
+    sys.exit(not boltdb.examine(member / "snap/db").is_intact)
 context = fake_context()
 log = find_local_member(member).log
 files = MemberFileAccess(lambda path: copy_database(member / "snap/db", context, path), log.file_names, log.read_wal)
@@ -124,6 +128,7 @@ def main() -> int:
         build = [sys.executable, "-c", _BUILD_SCRIPT, member, tools]
         contenders = {
             "verify": partial(run, [PROGRAM, "snapshot", "status", database], database, intact),
+            "verify in the same program": partial(run, [*build, "verify"], database, intact),
             "search": partial(run, [*build, "search"], database, torn),
             "search and replay": partial(run, [*build, "replay"], database, torn),
         }
@@ -133,7 +138,7 @@ def main() -> int:
     for name, results in runs.items():
         seconds = [seconds for seconds, _ in results]
         peak_mb = max(peak for _, peak in results) / 1e6
-        print(f"{name:<18} {format_spread(seconds)} s  ratio {format_ratio(seconds, baseline)}  {peak_mb:,.0f} MB")
+        print(f"{name:<26} {format_spread(seconds)} s  ratio {format_ratio(seconds, baseline)}  {peak_mb:,.0f} MB")
     return 0
 
 
