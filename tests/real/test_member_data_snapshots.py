@@ -211,6 +211,20 @@ def test_keys_reads_the_wal_in_an_archive(cli: CommandLine, member: Member) -> N
         assert len(result.document["kvs"]) == KEYS, damage
 
 
+@pytest.mark.parametrize("older", ["snapshot.db", "backup/member/snap/db"])
+def test_older_backup_in_the_archive_does_not_replace_a_destroyed_database(
+    cli: CommandLine, member: Member, older: str
+) -> None:
+    member.zero_database()
+    (member.directory / older).parent.mkdir(parents=True, exist_ok=True)
+    (member.directory / older).write_bytes(member.old_database)
+    file = archive(member, "gztar")
+
+    for result in (download(cli, file), cli("keys", "list", "--all", "--from", file, "-o", "json")):
+        assert result.error["code"] == UnsupportedFormat.code
+        assert older in result.error["message"]
+
+
 def test_archive_without_a_wal_uses_the_separate_directory_or_warns(
     cli: CommandLine, member: Member, stock_tools: StockTools
 ) -> None:

@@ -437,7 +437,12 @@ class _Unwrapper:
         databases = []
         if 1 < len(files) <= _MAX_ARCHIVE_FILES:
             kinds = [(entry, _kind_of(entry)) for entry in files]
-            databases = [entry for entry, kind in kinds if kind is not None and kind.is_database]
+            # A member's destroyed database counts too. Otherwise, an older backup next to it would be used silently.
+            databases = [
+                entry
+                for entry, kind in kinds
+                if (kind is not None and kind.is_database) or f"/{entry.name}".endswith("/snap/db")
+            ]
             chosen = databases or [entry for entry, kind in kinds if kind is not None and kind.is_layer]
         if len(chosen) != 1:
             names = ", ".join(escape_unprintable(entry.name) for entry in databases[:_MAX_LISTED_ENTRIES])
@@ -447,7 +452,7 @@ class _Unwrapper:
                 f"etcd database{found}",
                 subject=self.name,
                 next_step=hint(
-                    "Extract the archive, then specify the database file:",
+                    "Extract the archive, then specify the database file or the data directory:",
                     ShellCommand("unzip FILE" if layer is FileFormat.ZIP else "tar --extract --file FILE"),
                 ),
             )
