@@ -735,6 +735,21 @@ class TestSystemd(RealProcessContract, FencingContract):
         assert not machine.is_etcd_running()
         assert any("asserts failed" in line and node.id in line for line in node.inspect().log_tail)
 
+    def test_restoring_the_settings_unblocks_an_etcd_that_was_already_stopped(
+        self, machine: Machine, node: RecoveryNode
+    ) -> None:
+        """An abort does not start such an etcd, so nothing else would remove the block."""
+        second = f"{node.id}-second"
+        node.stop_etcd()
+        assert node.stop_etcd(recovery_id=second) is False
+
+        node.restore_launch_settings(recovery_id=second)
+
+        assert not machine.is_etcd_running()
+        assert not [fence for fence in node.inspect().fences if second in fence]
+        node.start_etcd()
+        assert machine.is_etcd_running()
+
 
 @pytest.mark.suite("recovery")
 class TestSystemdData(RemoteDataContract):

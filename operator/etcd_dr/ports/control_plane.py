@@ -156,7 +156,8 @@ class Node(InspectableNode, ComparableNode, Protocol):
     def restore_launch_settings(self, *, recovery_id: str, deadline: float) -> None:
         """Revert this recovery's changes to etcd's launch settings, effective at the next start.
 
-        Stop etcd first, because the kubelet restarts a static pod when its manifest changes.
+        Stop etcd first, because the kubelet restarts a static pod when its manifest changes. If etcd was not
+        running before the recovery, it stays stopped, but the recovery no longer prevents a start.
         """
 
     def export_data(self, write: Write, *, deadline: float) -> None:

@@ -365,7 +365,10 @@ class SystemdService(KubernetesService):
         self._start(self._unit)
 
     def restore_launch(self) -> None:
-        self.session.output(_REMOVE_JOIN_DROP_IN, *self._script_arguments(self._unit))
+        arguments = self._script_arguments(self._unit)
+        self.session.output(_REMOVE_JOIN_DROP_IN, *arguments)
+        if self.session.output(_READ_PREVIOUS_STATE, *arguments).strip() == b"no":
+            self.session.output(_UNFENCE, *arguments)  # No start follows, which would remove the fence.
 
     def _write_join_drop_in(self, startup: UnitStartup, joins: Mapping[str, Sequence[str]]) -> None:
         problem = startup.launch.problem if startup.launch is not None else startup.problem
