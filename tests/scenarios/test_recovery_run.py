@@ -236,6 +236,17 @@ def test_read_only_store_requires_the_without_store_option(recovery: RecoveryHar
     assert not recovery.is_locked
 
 
+def test_abort_without_the_store_reports_the_remaining_lock(recovery: RecoveryHarness) -> None:
+    recovery.run_until_node_fails("place_data")
+
+    outcome = recovery.abort(ports=recovery.recovery_ports(no_store_writes=True))
+
+    assert recovery.is_locked
+    assert any("may still have this recovery's lock" in warning for warning in outcome.warnings)
+    recovery.abort()
+    assert not recovery.is_locked
+
+
 # Interrupting and resuming
 
 

@@ -71,6 +71,7 @@ from etcd_dr.workflows.recovery.steps.node_steps import COPIES_DIRECTORY
 from etcd_dr.workflows.store_writes import STORE_FAILURES
 
 _UNBLOCK_TIMEOUT_SECONDS = 60.0
+_LOCKED_FACT = "locked"
 _FOREIGN_NODES_FACT = "foreign_nodes"
 _NEW_PLAN_HINT = hint("Nothing was changed. To create a new plan, run:", ShellCommand("etcd-dr restore"))
 
@@ -515,13 +516,18 @@ class _RecoveryRun:
 
     def origin_facts(self) -> StepFacts:
         facts: StepFacts = {"place": self.execution.ports.workspaces.location}
+        if self.lock is not None:
+            facts[_LOCKED_FACT] = True
         if self.lock is not None and self.lock.taken_from is not None:
             facts["taken_over_from"] = self.lock.taken_from.by
         return facts
 
     def _lock_warnings(self) -> Iterator[str]:
         if self.lock is None:
-            yield "This recovery ran without the store, so the cluster was not locked against concurrent recoveries."
+            if any(entry.facts.get(_LOCKED_FACT) for entry in self.execution.recorder.entries):
+                yield "The store may still have this recovery's lock. To release it, repeat this command with the store."
+            else:
+                yield "This recovery ran without the store, so the cluster was not locked against concurrent recoveries."
             registers_id = any(isinstance(step, steps.AcceptClusterId) for step in self.execution.plan.steps)
             if registers_id and self.execution.ports.has_store:
                 yield (
