@@ -230,11 +230,25 @@ def _run_start_plan(history: History, session: RecoverySession, plan: Plan) -> l
 def _replace_failed_member(history: History, state: State) -> None:
     if all(member.is_running for member in history.cluster.members):
         return
+    try:
+        _run_recommended_plan(history)
+    except StepFailed as error:
+        # With quorum, a member is started without a replay. If its database is torn, it crashes or has another hash.
+        print("the first plan has failed:", error.message)
+        _run_recommended_plan(history)
+    _assert_all_members_serve(history, state)
+
+
+def _run_recommended_plan(history: History) -> None:
     with _open_session(history) as session:
         overview = session.assess()
         plan = session.plan(overview, chosen=_choose_method(overview))
-        run_plan(plan, session.ports(), by=AUTHOR, read_facts=lambda: session.current_facts(plan))
-    _assert_all_members_serve(history, state)
+        ports = session.ports()
+        try:
+            run_plan(plan, ports, by=AUTHOR, read_facts=lambda: session.current_facts(plan))
+        except StepFailed:
+            abort_recovery(plan.recovery_id, ports, by=AUTHOR)
+            raise
 
 
 def _assert_all_members_serve(history: History, state: State) -> None:
