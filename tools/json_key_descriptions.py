@@ -101,7 +101,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
     "<key range>": {"prefix": "the prefix or the single key, in base64; empty with `--all`"},
     "<key source>": {
         "taken_at": "a time at which the keys had this state, or null if unknown",
-        "is_complete": "false if keys may be missing, because the state was reconstructed from a partial WAL",
+        "is_complete": "false if keys may be missing at `revision`, because the source is damaged or has only a partial WAL",
     },
     "<key version>": {
         "key": "in base64, as in etcdctl",

@@ -84,6 +84,13 @@ class Layout:
             content[number * size : (number + 1) * size] = fill(size)
         return bytes(content)
 
+    def with_old_key_root(self, source: int) -> bytes:
+        """Return the database with a copy of another page of the `key` bucket in the place of that bucket's root."""
+        size = self.meta.page_size
+        root = self.branches[0]
+        page = root.to_bytes(8, "little") + self.content[source * size + 8 : (source + 1) * size]
+        return self.content[: root * size] + page + self.content[(root + 1) * size :]
+
 
 def write_random_history(cluster: LocalCluster) -> Recording:
     generator = random.Random(1)
@@ -146,6 +153,22 @@ def is_reported_as_lost(document: dict[str, Any], revision: int) -> bool:
     return any(lost["first_revision"] <= revision <= (lost["last_revision"] or revision) for lost in ranges)
 
 
+def assert_errors_are_reported(
+    recording: Recording, listed: dict[bytes, bytes], document: dict[str, Any], case: object
+) -> list[bytes]:
+    """Check that the warning covers every key that is missing, outdated or deleted, and return these keys."""
+    assert set(listed.items()) <= recording.versions, case
+    wrong = [key for key in recording.changed_at if listed.get(key) != recording.live.get(key)]
+    listed_at = {b64decode(kv["key"]): kv["mod_revision"] for kv in document["kvs"]}
+    source = document["source"]
+    for key in wrong:
+        # Compaction removes tombstones, so for a deleted key the warning can cover the listed version instead.
+        is_stale_copy = key not in recording.live and is_reported_as_lost(document, listed_at[key])
+        assert is_stale_copy or is_reported_as_lost(document, recording.changed_at[key]), (case, key)
+        assert not source["is_complete"] or recording.changed_at[key] > source["revision"], (case, key)
+    return wrong
+
+
 def damage_randomly(layout: Layout, generator: random.Random) -> tuple[bytes, set[int]]:
     """Return a damaged database and the IDs of its lost pages."""
     important = [0, 1, layout.meta.root, *layout.branches, list(layout.leaves)[-1]]
@@ -184,17 +207,41 @@ def test_random_damage_hides_no_intact_key_and_the_warning_covers_every_error(
         intact = {
             revision for page, revisions in layout.leaves.items() if page not in lost_pages for revision in revisions
         }
-        wrong = [key for key in recording.changed_at if listed.get(key) != recording.live.get(key)]
-        assert set(listed.items()) <= recording.versions, seed
+        wrong = assert_errors_are_reported(recording, listed, document, seed)
         assert [key for key in wrong if key in recording.live and recording.changed_at[key] in intact] == [], seed
-        # Compaction removes tombstones, so for a deleted key the warning can cover the listed version instead.
-        listed_at = {b64decode(kv["key"]): kv["mod_revision"] for kv in document["kvs"]}
-        for key in wrong:
-            is_stale_copy = key not in recording.live and is_reported_as_lost(document, listed_at[key])
-            assert is_stale_copy or is_reported_as_lost(document, recording.changed_at[key]), (seed, key)
-        assert not (wrong and document["source"]["is_complete"]), seed
         assert not (wrong and wal_entries is None), seed
         assert database.read_bytes() == content
+
+
+def test_old_page_in_the_place_of_the_key_root_is_not_taken_for_all_keys(
+    fresh_cluster: StartCluster, tmp_path: Path
+) -> None:
+    cluster = fresh_cluster(size=1)
+    recording = write_numbered_keys(cluster)
+    with cluster.gateway() as etcd:
+        for number in range(40):
+            recording.put(etcd, b"/later/%02d" % number, b"x" * 300)
+    layout = stop_and_copy(cluster, tmp_path / "data")
+    file = tmp_path / "copy.db"
+    first, *_, last = layout.leaves
+    cli = CommandLine(tmp_path, {})
+
+    # A lost write leaves the page's old contents in place.
+    for database in (file, tmp_path / "data" / DATABASE):
+        database.write_bytes(layout.with_old_key_root(last))
+    status = cli("snapshot", "status", file)
+
+    assert status.status == SnapshotDamaged.exit_status
+    assert "key.missing" in status.out
+    assert_errors_are_reported(recording, *list_keys(cli, file), "lost write")
+    assert list_keys(cli, tmp_path / "data")[0] == recording.live
+
+    # A root page that only a scan finds can refer to a page that a later transaction has reused.
+    metas_size = 2 * layout.meta.page_size
+    for leaf in (first, list(layout.leaves)[5], last):
+        file.write_bytes(bytes(metas_size) + layout.with_old_key_root(leaf)[metas_size:])
+
+        assert list_keys(cli, file)[0] == recording.live, leaf
 
 
 def test_lost_leaf_is_reported_by_every_command(fresh_cluster: StartCluster, tmp_path: Path) -> None:

@@ -42,6 +42,7 @@ from etcd_dr.boltdb.findings import Findings
 from etcd_dr.boltdb.parallel import CheckChunk, CountLive, MarkDropped, ParallelDatabaseReader
 from etcd_dr.boltdb.source import OpenedSource
 from etcd_dr.boltdb.worker_pool import WorkerPool
+from etcd_dr.domain.cluster import INITIAL_REVISION
 from etcd_dr.domain.database import DatabaseStatus, HashKv
 from etcd_dr.domain.usage import Usage, UsageCounts
 from etcd_dr.errors import RevisionUnavailable, SnapshotDamaged
@@ -114,7 +115,10 @@ def examination(
             findings.error("bucket.missing", "root bucket", "not an etcd database: bucket `key` is missing")
         _read_small_buckets(database, state)
     else:
-        _read_all_buckets(database, ParallelDatabaseReader(database.pages, key_bucket, pool, stop=stop), state, options)
+        reader = ParallelDatabaseReader(database.pages, key_bucket, pool, stop=stop)
+        _read_all_buckets(database, reader, state, options)
+        if not source.has_trailer and not findings.error_count:
+            _check_first_revision(reader, state, findings)
         pool.stop()
     if database.free is not None:
         check_freelist(database.pages, database.free)
@@ -159,6 +163,17 @@ def _read_all_buckets(
         state.live_key_count = None
     elif state.live_key_count is None:
         state.live_key_count = sum(result.live_count for result in reader.perform(CountLive()))
+
+
+def _check_first_revision(reader: ParallelDatabaseReader, state: _ExaminationState, findings: Findings) -> None:
+    """Detect a lost write of the `key` bucket's root page, whose old contents can be a valid leaf or branch.
+
+    Every uncompacted revision has a record. A snapshot is exempt, because it is the state that its member served.
+    """
+    first = max(state.contents.compact_revision, INITIAL_REVISION) + 1
+    if state.revision > first and not reader.records_up_to(first):
+        detail = f"revision {first} and all earlier records are missing, although it was not compacted"
+        findings.error("key.missing", "bucket key", detail)
 
 
 def _read_small_buckets(database: Database, state: _ExaminationState) -> None:

@@ -2,7 +2,8 @@
 
 1. Walk the `key` bucket of the newest transaction. An invalid page leaves a gap between two keys of its parent.
 2. If the previous transaction is less damaged, use it instead. If neither has a readable root page, use the newest root
-   page that a scan finds. In both cases, all later revisions are a gap.
+   page that a scan finds. In both cases, all later revisions are a gap. bbolt may have reused the pages of a scanned
+   root for a part of a later tree, so the revisions before and after its records are gaps too.
 3. Scan the file for leaves with records in the gaps.
 
 A record never changes, so a record on a free page is a version that its key really had. However, the key may have been
@@ -48,6 +49,7 @@ from etcd_dr.boltdb.single_pages import (
     read_metas,
 )
 from etcd_dr.boltdb.source import open_source
+from etcd_dr.domain.cluster import INITIAL_REVISION
 from etcd_dr.domain.keys.damage import DatabaseDamage, LostRevisions, merge_ranges
 
 _PAGE_SIZES = (4096, 16384, 65536, 8192, 32768)
@@ -57,6 +59,7 @@ _SCANNED_LEAF = struct.Struct(">17sQ")
 """The last revision key of a leaf and its page ID. In this form, leaves sort by revision and use little memory."""
 _LOWEST = _REVISION.pack(1, b"_", 0)
 _HIGHEST = b"\x80"
+_FIRST_REVISION = INITIAL_REVISION + 1
 _STOP_INTERVAL_PAGES = 1024
 
 
@@ -94,6 +97,7 @@ class _Tree:
     gaps: list[_Gap] = field(default_factory=list)
     lost_pages: set[int] = field(default_factory=set)
     leaf_depth: int | None = None
+    first_key: bytes = b""
     last_key: bytes = b""
 
     @property
@@ -226,13 +230,27 @@ def _walk(pages: _Pages, root: _Root) -> _Tree:
                 tree.inline = pages.records(inline)
                 tree.last_key = tree.inline[0][0] if tree.inline else b""
             elif (page := pages.page(number)).is_branch:
-                pending += reversed(_children(page, bounds))
+                children = _children(page, bounds)
+                tree.first_key = tree.first_key or children[0][1].start
+                pending += reversed(children)
             else:
                 _add_leaf(tree, number, [key for key, _ in reversed(pages.records(page, number))], bounds)
         except PeekFailed:
             tree.lost_pages.add(number or root.page)
             tree.gaps.append(bounds)
+    # No parent confirms the first page. If uncompacted revisions precede it, it is an older page from a lower level.
+    if revision_of(tree.first_key) > max(1, tree.metadata.compact_revision) + 1:
+        tree.lost_pages.add(root_page)
+        _distrust_ends(tree)
     return tree
+
+
+def _distrust_ends(tree: _Tree) -> None:
+    """Add the gaps around a tree that may be only a part of the `key` bucket."""
+    if revision_of(tree.first_key) > _FIRST_REVISION and not (tree.gaps and tree.gaps[0].start == _LOWEST):
+        tree.gaps.insert(0, _Gap(_LOWEST, tree.first_key))
+    if tree.has_end:
+        tree.gaps.append(_Gap(_after(max(1, revision_of(tree.last_key))), _HIGHEST))
 
 
 def _require_bounds(keys: Sequence[bytes], bounds: _Gap) -> None:
@@ -257,6 +275,7 @@ def _add_leaf(tree: _Tree, number: int, keys: Sequence[bytes], bounds: _Gap) -> 
         return
     tree.leaves.append(number)
     tree.leaf_depth = bounds.depth
+    tree.first_key = tree.first_key or keys[0]
     tree.last_key = keys[-1]
     # Every uncompacted revision has a record. If one is absent, this leaf is an older and shorter copy.
     if bounds.end != _HIGHEST and revision_of(bounds.end) > tree.revision + 1:
@@ -398,6 +417,7 @@ def _salvage(pages: _Pages, metas: Sequence[Meta], *, has_newest_meta: bool, pro
             checkpoint = Checkpoint(tree.metadata.consistent_index, tree.revision)
     elif root := pages.find_newest_root():
         tree = _walk(pages, root)
+        _distrust_ends(tree)
     else:
         tree = _Tree(DatabaseMetadata(Findings()), gaps=[_Gap(_LOWEST, _HIGHEST)])
     newest = trees[0] if trees else tree
