@@ -1,4 +1,4 @@
-"""Build etcd, Helm, crictl and the Kubernetes programs from their Go modules.
+"""Build etcd, Helm, crictl, cert-manager and the Kubernetes programs from their Go modules.
 
 The builds use the host's Go module proxy and caches, and Go verifies each module against its checksum database. etcd is
 built once in a shared cache and is linked into the tools directory of each repository clone.
@@ -22,6 +22,7 @@ _CTL = "go.etcd.io/etcd/etcdctl/v3"
 _UTL = "go.etcd.io/etcd/etcdutl/v3"
 _HELM = "helm.sh/helm/v4"
 _CRICTL = "sigs.k8s.io/cri-tools"
+_CERT_MANAGER = "github.com/cert-manager/cert-manager"
 _KUBERNETES = "k8s.io/kubernetes"
 _BUILD_TIMEOUT_SECONDS = 3600
 
@@ -60,6 +61,18 @@ def build_crictl(directory: Path, *, version: str) -> None:
     run("chmod", "-R", "u+w", source)
     ldflags = f"-s -w -X {_CRICTL}/pkg/version.Version={version}"
     build_static(source, "./cmd/crictl", to=directory / "crictl", ldflags=ldflags)
+
+
+def build_cert_manager(scratch: Path, *, main: Path, version: str, to: Path) -> None:
+    """Build the Go file `main` with cert-manager's module, and put the program and the module's CRDs in `to`."""
+    _init_module(scratch)
+    log(f"building cert-manager {version} with Go (2 to 5 minutes; the result is cached for all clones)")
+    _require(scratch, f"{_CERT_MANAGER}@v{version}")
+    shutil.copyfile(main, scratch / "main.go")
+    build_static(scratch, ".", to=to / "cert-manager")
+    (to / "crds").mkdir()
+    for definition in (_fetch_source(scratch, _CERT_MANAGER, f"v{version}") / "deploy/crds").glob("*.yaml"):
+        shutil.copyfile(definition, to / "crds" / definition.name)
 
 
 def init_kubernetes_module(scratch: Path, minor: str) -> str:

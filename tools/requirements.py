@@ -13,6 +13,7 @@ from etcd_dr.adapters.etcd_programs import find_runnable_etcds, supports_every_r
 
 from . import (
     azurite,
+    cert_manager,
     chromium_bundle,
     conda_forge,
     debian_suites,
@@ -108,6 +109,12 @@ def _kubernetes() -> list[Requirement]:
             lambda _: kubeadm_releases.find(os.environ).keys() >= set(kubeadm_releases.CONDA_FORGE_MINORS),
             {"conda-forge": _install_kubeadm_versions},
             "Install micromamba.",
+        ),
+        Requirement(
+            "cert-manager",
+            lambda _: cert_manager.find(os.environ) is not None,
+            {"Go": lambda _: cert_manager.install(os.environ)},
+            "Install Go.",
         ),
         Requirement(
             kubernetes_schemas.NAME,
