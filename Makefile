@@ -4,7 +4,7 @@
 #   PYTHON                    the interpreter for .venv (3.11 or newer; default: search PATH)
 #   ETCD_DR_TOOLS_DIR         a replacement for .tools, which several clones can share
 #   ETCD_DR_TEST_ETCD_DIRS    colon-separated directories with your own etcd, etcdctl and etcdutl
-#   KUBEBUILDER_ASSETS        a directory with your own kube-apiserver and kube-controller-manager
+#   KUBEBUILDER_ASSETS        a directory with your own kube-apiserver, kube-controller-manager and kube-scheduler
 #   SUITE                     a test suite from tests/suites.toml (default: quick)
 #   JOBS, PYTEST_ARGS         pytest options, for example: make test JOBS=0 PYTEST_ARGS='-k pages --maxfail=1'
 
