@@ -24,7 +24,7 @@ from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.result_pages import outcome_page
 from etcd_dr.cli.recovery.terminal_dialog import TerminalDialog
 from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, RecoveryMethod
-from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, RecoveryState
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
 from etcd_dr.domain.recovery.reporting.report import compose_report
@@ -164,7 +164,9 @@ def show_successful_run(plan: Plan, screen: Screen, *, verbose: bool = False) ->
     printer = RecoveryProgressPrinter(screen, plan, verbose=verbose)
     for entry in entries:
         printer.show(entry)
-    outcome = RecoveryOutcome(plan, RecoveryState.FINISHED, compose_report(plan, entries), (), 0)
+    outcome = RecoveryOutcome(
+        plan, RecoveryState.FINISHED, compose_report(plan, entries), (), 0, JournalProgress.of(entries)
+    )
     draw(screen, "", outcome_page(outcome, report_path="/state/report.md", is_loss_shown=True, verbose=verbose))
 
 

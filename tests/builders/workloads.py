@@ -3,16 +3,35 @@
 from __future__ import annotations
 
 import json
+import zlib
+
+import crc32c
+
+from etcd_dr.domain.protobuf import encode_varint
 
 EARLIER = "2026-08-19T03:00:00Z"
 DELETING = {"deletionTimestamp": EARLIER}
 CLAIM_VOLUME = {"name": "data", "persistentVolumeClaim": {"claimName": "data"}}
-_CLUSTER_SCOPED = ("CSINode", "Machine", "Namespace", "Node", "PersistentVolume")
+_DEFINITION = "CustomResourceDefinition"
+_WEBHOOKS = "ValidatingWebhookConfiguration"
+_CLUSTER_SCOPED = (
+    "CSINode",
+    "Machine",
+    "Namespace",
+    "Node",
+    "PersistentVolume",
+    "VolumeAttachment",
+    _DEFINITION,
+    _WEBHOOKS,
+)
 _GROUPS = {
     **dict.fromkeys(("DaemonSet", "Deployment", "ReplicaSet", "StatefulSet"), "apps/"),
     **dict.fromkeys(("CronJob", "Job"), "batch/"),
     **dict.fromkeys(("Database", "Machine"), "example.com/"),
-    "CSINode": "storage.k8s.io/",
+    **dict.fromkeys(("CSINode", "VolumeAttachment"), "storage.k8s.io/"),
+    "EndpointSlice": "discovery.k8s.io/",
+    _DEFINITION: "apiextensions.k8s.io/",
+    _WEBHOOKS: "admissionregistration.k8s.io/",
 }
 
 
@@ -34,7 +53,14 @@ def is_custom(document):
 def key_of(document, prefix="/registry"):
     folder = "minions" if document["kind"] == "Node" else f"{document['kind'].lower()}s"
     metadata = document["metadata"]
-    parts = (prefix, "example.com" * is_custom(document), folder, metadata.get("namespace"), metadata["name"])
+    has_group = is_custom(document) or document["kind"] == _DEFINITION
+    parts = (
+        prefix,
+        document["apiVersion"].partition("/")[0] * has_group,
+        folder,
+        metadata.get("namespace"),
+        metadata["name"],
+    )
     return "/".join(filter(None, parts)).encode()
 
 
@@ -81,3 +107,16 @@ def node(name, pod_range="10.1.0.0/24", *, taints=(), address="192.0.2.1", **fie
 
 def cron_job(schedule="0 4 * * *", *, status=None, **spec):
     return make("CronJob", "billing", spec={"schedule": schedule, **spec}, status=status)
+
+
+def definition(kind, *versions):
+    plural = f"{kind.lower()}s"
+    spec = {"group": "example.com", "names": {"kind": kind, "plural": plural}, "scope": "Cluster"}
+    spec["versions"] = [{"name": name, "served": True, "storage": name == versions[-1]} for name in versions]
+    return make(_DEFINITION, f"{plural}.example.com", spec=spec)
+
+
+def compressed(value):
+    """Return a value as kube-apiserver stores it with compression."""
+    header, body = b"\0k8s\1", encode_varint(len(value)) + zlib.compress(value, wbits=-15)
+    return header + crc32c.crc32c(header + body).to_bytes(4, "little") + body

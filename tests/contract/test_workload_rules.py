@@ -16,18 +16,22 @@ from builders.workloads import (
     DELETING,
     SYSTEM_NAMESPACES,
     claim,
+    compressed,
     cron_job,
+    definition,
     is_custom,
     key_of,
     make,
     node,
     pod,
+    pod_spec,
     volume,
     workload,
 )
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.nodes.node_objects import CONTROL_PLANE_LABEL, MachineName
 from etcd_dr.domain.workloads.analysis import AnalysisOptions, RecordSelector, analyze
+from etcd_dr.domain.workloads.impact import EffectCode
 from etcd_dr.domain.workloads.states import ComparedRecords
 from etcd_dr.domain.workloads.summary import follow_up_tasks, summary_lines
 from fakes.loopback import client_tls
@@ -38,7 +42,10 @@ TODAYS_JOB = f"billing-{int(datetime.fromisoformat(TODAY).timestamp()) // 60}"
 COMPLETE = {"conditions": [{"type": "Complete", "status": "True"}]}
 FINALIZERS = {"finalizers": ["example.com/cleanup"]}
 ROLE = {"labels": {CONTROL_PLANE_LABEL: ""}, "taints": [CONTROL_PLANE_LABEL]}
+FAILED = {"conditions": [{"type": "Failed", "status": "True"}]}
+UNREACHABLE = ["node.kubernetes.io/unreachable"]
 STATEFUL_SET = workload("StatefulSet")
+DATABASES = definition("Database", "v1")
 
 
 class Restore:
@@ -47,16 +54,23 @@ class Restore:
     def __init__(self, server):
         self._server = server
         self._encoded = {}
+        self.transform = bytes
 
-    def __call__(self, before, after=None, *, is_current=True, encrypted=(), **options):
+    def __call__(self, before, after=None, *, is_current=True, encrypted=(), diverged_before=None, **options):
         old, new = (self._records(documents or (), encrypted) for documents in (before, after))
         changed = {key for key in old | new if after is not None and old.get(key) != new.get(key)}
         selector = RecordSelector()
         restored = {key: v for key, v in old.items() if selector(key, memoryview(v.to_record())) or key in changed}
         newer = {key: new[key] for key in changed & new.keys()}
-        records = ComparedRecords(restored) if after is None else ComparedRecords(restored, newer, changed, is_current)
-        analysis = analyze(records, selector, AnalysisOptions(now=NOW, **options))
+
+        def find_restored(name):
+            return {key: version for key, version in old.items() if key.endswith(f"/{name}".encode())}
+
+        records = ComparedRecords(restored, newer, changed, is_current, diverged_before, find_restored)
+        records = records.without_newer_state() if after is None else records
+        analysis = analyze(records, selector, AnalysisOptions(now=NOW, lists_workloads=True, **options))
         self.impact, self.writes = analysis.impact, analysis.writes
+        [self.cluster] = analysis.expected.clusters
         return [
             f"{group.code} {affected.name}{' prevented' * group.is_prevented}"
             for group in self.impact.effects
@@ -74,11 +88,12 @@ class Restore:
             if text not in self._encoded:
                 self._encoded[text] = self._convert(document, text, "application/vnd.kubernetes.protobuf")
             value = b"k8s:enc:kms:v2:vault:\0" + text[::-1] if document["kind"] in encrypted else self._encoded[text]
-            records[key_of(document)] = KeyVersion(key_of(document), 2, value, 2, 1)
+            records[key_of(document)] = KeyVersion(key_of(document), 2, self.transform(value), 2, 1)
         return records
 
     def _convert(self, document, value, media_type):
-        if self._server is None or is_custom(document) or document in SYSTEM_NAMESPACES:
+        is_json = is_custom(document) or document["kind"] == "CustomResourceDefinition"
+        if self._server is None or is_json or document in SYSTEM_NAMESPACES:
             return value
         with self._server.etcd.gateway() as gateway:
             gateway.put(key_of(document), value)
@@ -130,6 +145,17 @@ DELETES_CLAIMS = workload(
         pytest.param([volume(), claim(uid="other")], id="replaced claim"),
         pytest.param([volume(), claim(owner=pod("db")), pod("db", **DELETING)], id="terminating owner"),
         pytest.param([volume(), claim(owner=STATEFUL_SET)], id="deleted owner"),
+        pytest.param([volume(), claim(owner=make("Database", "gone")), DATABASES], id="deleted custom owner"),
+        pytest.param(
+            [
+                volume(),
+                claim(owner=STATEFUL_SET),
+                make("StatefulSet", "db", owner=make("ConfigMap", "between")),
+                make("ConfigMap", "between", owner=make("Database", "orders")),
+                make("Database", "orders", **FINALIZERS, **DELETING),
+            ],
+            id="terminating owner of an owner",
+        ),
         pytest.param([volume(claim="data-db-3"), claim("data-db-3"), DELETES_CLAIMS], id="scale-down"),
     ],
 )
@@ -146,6 +172,9 @@ def test_pending_deletion_cannot_delete_a_volume_even_without_a_newer_state(rest
         [volume("Retain")],
         [volume(claim=None)],
         [volume(claim="data-db-2"), claim("data-db-2", owner=DELETES_CLAIMS), DELETES_CLAIMS],
+        [volume(), claim(owner=make("Database", "in-an-aggregated-api"))],
+        [volume(), claim(owner=make("Database", "a")), make("Database", "a", owner=make("Database", "a")), DATABASES],
+        [volume(), claim(owner=pod("db")), pod("db", finalizers=["orphan"], **DELETING)],
     ],
 )
 def test_volume_that_is_not_endangered_keeps_its_policy(restore, objects):
@@ -157,13 +186,60 @@ def test_volume_that_is_not_endangered_keeps_its_policy(restore, objects):
     ("before", "after"),
     [
         ([volume(), claim()], [volume("Retain"), claim()]),
-        ([volume(claim=None)], [volume(), claim()]),
+        ([volume(), claim()], [volume(claim="other"), claim()]),
         ([volume(), claim(owner=make("Database", "gone"))], [volume(), claim()]),
     ],
 )
 def test_volume_that_was_protected_or_bound_later_is_retained(restore, before, after):
     assert restore(before, after)[0] == "volume.unprotected disk prevented"
     assert restore.edited(volume())["spec"]["persistentVolumeReclaimPolicy"] == "Retain"
+
+
+@pytest.mark.parametrize("policy", ["Delete", "Retain"])
+def test_static_volume_that_was_claimed_later_is_reserved_for_that_claim(restore, policy):
+    assert restore([volume(policy, claim=None)], [volume(policy), claim()])[0] == "volume.reused disk prevented"
+    spec = restore.edited(volume())["spec"]
+    assert spec["claimRef"] == {"namespace": "shop", "name": "data"}
+    assert spec["persistentVolumeReclaimPolicy"] == "Retain"
+
+
+def test_edit_of_a_volume_identifies_its_disk(restore):
+    spec = {"persistentVolumeReclaimPolicy": "Delete", "csi": {"driver": "disks", "volumeHandle": "vol-17"}}
+
+    restore([make("PersistentVolume", "disk", spec=spec, **DELETING)])
+
+    assert restore.impact.edits[0].detail.endswith("vol-17")
+
+
+def test_disk_that_has_moved_is_named_with_its_machine(restore):
+    old, new = (
+        make("VolumeAttachment", name, spec={"nodeName": name, "source": {"persistentVolumeName": "disk"}})
+        for name in ("w1", "w2")
+    )
+
+    assert restore([volume(), claim(), old], [volume(), claim(), new]) == ["volume.attached disk"]
+    assert "attached to w2" in summary_lines(restore.impact)[0]
+
+
+def test_compressed_objects_are_read(restore):
+    restore.transform = compressed
+
+    assert restore([volume(), claim(owner=pod("db")), pod("db", **DELETING)]) == ["volume.deleted disk prevented"]
+    assert restore.edited(volume())["spec"]["persistentVolumeReclaimPolicy"] == "Retain"
+
+
+@pytest.mark.parametrize(
+    ("after", "names"),
+    [
+        pytest.param([volume("Retain"), claim()], ["disk"], id="volume"),
+        pytest.param([volume(), claim(labels={"rescued": "yes"})], ["data"], id="claim"),
+        pytest.param([volume(), claim(), volume(name="newer")], [], id="unchanged"),
+    ],
+)
+def test_unreadable_volume_is_endangered_if_it_has_changed(restore, after, names):
+    restore([volume(), claim()], after, encrypted=["PersistentVolume", "PersistentVolumeClaim"])
+
+    assert [affected.name for affected in restore.impact.destroyed] == names
 
 
 def test_created_and_deleted_volumes_are_named_but_not_copied(restore):
@@ -201,8 +277,17 @@ def test_finished_job_and_its_pods_stay_finished(restore):
     assert restore.edited(pod("b")) is None
 
 
-@pytest.mark.parametrize("after", [None, [], [make("Job", "migrate", status={"succeeded": 1})]])
-def test_job_that_is_not_known_to_have_finished_is_only_named(restore, after):
+@pytest.mark.parametrize(
+    "after",
+    [
+        None,
+        [],
+        [make("Job", "migrate", status={"succeeded": 1})],
+        [make("Job", "migrate", status=FAILED)],
+        [make("Job", "migrate", status=COMPLETE, uid="created-again")],
+    ],
+)
+def test_job_that_is_not_known_to_have_succeeded_is_only_named(restore, after):
     assert restore([make("Job", "migrate")], after) == ["work.may_repeat migrate"]
     assert restore.writes == {}
 
@@ -214,24 +299,71 @@ def test_finished_pod_without_a_job_stays_finished(restore):
     assert restore.edited(pod("a"))["status"]["phase"] == "Succeeded"
 
 
+SUCCESS = {"lastScheduleTime": TODAY, "lastSuccessfulTime": TODAY}
+
+
+def job_spec(image="app:1", **spec):
+    return {"template": {"spec": pod_spec(image, **spec)}}
+
+
 def test_cron_job_keeps_its_last_run_but_not_its_newer_settings(restore):
-    old_run = make("Job", "billing-1", owner=cron_job())
-    times = {"lastScheduleTime": TODAY, "lastSuccessfulTime": TODAY}
+    effects = restore([cron_job()], [cron_job(status=SUCCESS, startingDeadlineSeconds=60)], is_current=False)
 
-    effects = restore([cron_job(), old_run], [cron_job("@hourly", status=times)], is_current=False)
-
-    assert effects == ["work.repeats billing prevented", "work.repeats billing-1 prevented"]
-    assert restore.edited(cron_job())["status"] == times
-    assert restore.edited(cron_job())["spec"]["schedule"] == "0 4 * * *"
-    assert restore.edited(old_run) is None
+    assert effects == ["work.repeats billing prevented"]
+    assert restore.edited(cron_job())["status"] == SUCCESS
+    assert "startingDeadlineSeconds" not in restore.edited(cron_job())["spec"]
 
 
-@pytest.mark.parametrize(("status", "effect"), [({}, "may_repeat billing"), (COMPLETE, "repeats billing prevented")])
-def test_active_run_is_skipped_only_if_its_job_has_finished(restore, status, effect):
+def test_run_is_skipped_although_its_cron_job_got_a_new_image_afterward(restore):
+    old, new = (cron_job(jobTemplate={"spec": job_spec(image)}) for image in ("app:1", "app:2"))
+    job = make("Job", TODAYS_JOB, spec=job_spec("app:1"), status=COMPLETE)
+
+    assert restore([old], [new | {"status": SUCCESS}, job]) == ["work.repeats billing prevented"]
+
+
+@pytest.mark.parametrize(
+    "after",
+    [
+        pytest.param([cron_job(status={"lastScheduleTime": TODAY, "active": [{"name": TODAYS_JOB}]})], id="active"),
+        pytest.param([cron_job(status=SUCCESS), make("Job", TODAYS_JOB, status=FAILED)], id="failed"),
+        pytest.param([cron_job(status={"lastScheduleTime": TODAY})], id="deleted"),
+        pytest.param([cron_job("@hourly", status=SUCCESS)], id="other schedule"),
+        pytest.param([cron_job(status=SUCCESS, jobTemplate={"spec": job_spec("bad")})], id="other command"),
+        pytest.param([make("CronJob", "billing", spec=cron_job()["spec"], status=SUCCESS, uid="new")], id="other UID"),
+    ],
+)
+def test_run_that_may_have_been_the_mistake_starts_again(restore, after):
+    assert restore([cron_job()], after) == ["work.may_repeat billing"]
+    assert restore.writes == {}
+
+
+@pytest.mark.parametrize(("scheduled_at", "is_known"), [(TODAY, True), ("2026-08-20T04:20:00Z", False)])
+def test_deleted_job_is_skipped_only_if_no_later_run_explains_the_success(restore, scheduled_at, is_known):
+    job = make("Job", TODAYS_JOB, owner=cron_job())
     active = cron_job(status={"lastScheduleTime": TODAY, "active": [{"name": TODAYS_JOB}]})
+    newer = cron_job(status={"lastScheduleTime": scheduled_at, "lastSuccessfulTime": "2026-08-20T04:25:00Z"})
 
-    assert restore([cron_job()], [active, make("Job", TODAYS_JOB, status=status)]) == [f"work.{effect}"]
-    assert bool(restore.writes) is bool(status)
+    restore([active, job], [newer])
+
+    assert (key_of(job) in restore.writes) is is_known
+
+
+@pytest.mark.parametrize(
+    ("account", "named"),
+    [
+        ({}, "secrets/token"),
+        ({"serviceAccountName": "renewer"}, "secrets/token, configmaps/copy in other"),
+        ({"automountServiceAccountToken": False}, None),
+    ],
+)
+def test_objects_that_a_skipped_run_may_have_written_are_named(restore, account, named):
+    job = make("Job", "renew", spec=job_spec(**account))
+    results = [make("Secret", "token"), make("ConfigMap", "copy", namespace="other")]
+
+    restore([job], [job | {"status": COMPLETE}, *results], encrypted=["Secret"])
+
+    reverted = restore.impact.unprevented(EffectCode.RESULT_REVERTED)
+    assert [affected.detail for affected in reverted] == ([named] if named else [])
 
 
 @pytest.mark.parametrize(
@@ -257,21 +389,64 @@ def test_due_cron_job_is_named_without_a_newer_state(restore, restored, is_due):
 
 
 def test_newer_node_is_kept_and_takes_precedence_over_a_removed_node(restore):
+    machines = definition("Machine", "v1")
     machine = make("Machine", "m2", **FINALIZERS)
     newer = node("w2", labels={"pool": "new"}, taints=["gpu"], owner=machine)
     csi_node = make("CSINode", "w2")
 
-    effects = restore([node("w1"), node("w3", "10.1.3.0/24")], [newer, machine, csi_node])
+    effects = restore([machines, node("w1"), node("w3", "10.1.3.0/24")], [machines, newer, machine, csi_node])
 
     assert effects == ["node.forgotten w2 prevented", "node.returns w1", "node.returns w3"]
     assert restore.edited(newer)["spec"] == newer["spec"]
-    assert restore.edited(newer)["metadata"]["labels"] == {"pool": "new"}
+    assert restore.edited(newer)["metadata"].keys() >= {"labels", "ownerReferences"}
     assert restore.edited(machine) == machine
     assert restore.edited(csi_node)
     removed = restore.edited(node("w1"))
-    assert removed["spec"] == {"taints": [{"key": "node.kubernetes.io/unreachable", "effect": "NoSchedule"}]}
-    assert removed["status"]["conditions"][0]["status"] == "Unknown"
-    assert restore.edited(node("w3"))["spec"]["podCIDRs"] == ["10.1.3.0/24"]
+    assert not removed["spec"].get("podCIDRs")
+    assert removed["status"]["conditions"][0]["status"] == "True"
+    assert key_of(node("w3")) not in restore.writes
+    assert "csinodes (1), machines.example.com (1), nodes (2)" in "\n".join(summary_lines(restore.impact))
+
+
+@pytest.mark.parametrize("definitions", [[], [definition("Machine", "v1beta1")]], ids=["no definition", "no version"])
+def test_owner_that_the_restored_cluster_cannot_read_is_not_kept(restore, definitions):
+    machine = make("Machine", "m2")
+
+    restore(definitions, [definition("Machine", "v1beta1", "v1"), machine, node("w2", owner=machine)])
+
+    assert list(restore.writes) == [key_of(node("w2"))]
+    assert "ownerReferences" not in restore.edited(node("w2"))["metadata"]
+
+
+def test_newer_settings_that_own_the_owner_of_a_node_are_undone(restore):
+    machines, pool = definition("Machine", "v1"), make("Machine", "pool")
+    machine = make("Machine", "m2", owner=pool)
+
+    restore([machines], [machines, pool, machine, node("w2", owner=machine)])
+
+    assert key_of(pool) not in restore.writes
+    assert "ownerReferences" not in restore.edited(machine)["metadata"]
+
+
+@pytest.mark.parametrize(
+    "old", [node("w1", "10.1.9.0/24", uid="old"), make("Node", "w1")], ids=["replaced", "no range"]
+)
+def test_kept_pod_range_does_not_bring_a_newer_taint_or_cordon_along(restore, old):
+    newer = node("w1", taints=["mistake"])
+    newer["spec"]["unschedulable"] = True
+
+    restore([old], [newer])
+
+    assert restore.edited(newer)["spec"] == {"podCIDR": "10.1.0.0/24", "podCIDRs": ["10.1.0.0/24"]}
+
+
+def test_older_contents_of_a_restored_cluster_do_not_count_as_newer(restore):
+    joined = node("w3", "10.1.3.0/24", creationTimestamp="2026-08-20T04:10:00Z")
+
+    effects = restore([node("w2")], [node("w1"), joined], diverged_before=datetime.fromisoformat(TODAY))
+
+    assert effects == ["node.forgotten w3 prevented"]
+    assert list(restore.writes) == [key_of(joined)]
 
 
 def test_consent_deletes_only_nodes_that_are_still_removed(restore):
@@ -285,7 +460,7 @@ def test_undoing_the_removal_of_a_node_brings_its_pods_back(restore):
 
     restore([node("w1"), pod("web-a", owner=owner)], [pod("web-b", "", owner=owner, phase="Pending")])
 
-    assert list(restore.writes) == [key_of(node("w1"))]
+    assert restore.writes == {}
 
 
 @pytest.mark.parametrize(
@@ -313,42 +488,92 @@ def test_no_node_is_created_for_a_machine_whose_node_has_another_name(restore):
     assert restore([node("cp1", **ROLE), node("cp2", address="192.0.2.2")], control_plane=machines) == []
 
 
-def test_pods_follow_a_replaced_worker_without_admission(restore):
-    owners = network, webhook = make("DaemonSet", "network"), make("ReplicaSet", "webhook-1")
-    newer_owner = make("DaemonSet", "newer")
-    before = [node("w1"), pod("network-a", owner=network), pod("webhook-a", owner=webhook)]
-    after = [node("w2"), pod("network-b", "w2", owner=network), pod("webhook-b", "w2", owner=webhook)]
+def test_node_is_not_created_if_a_cloud_controller_must_initialize_it(restore):
+    model = node("cp1", **ROLE)
+    model["spec"]["providerID"] = "cloud://cp1"
+    machines = [MachineName(name=name, addresses=()) for name in ("cp1", "cp2")]
 
-    restore([*owners, *before], [*owners, *after, newer_owner, pod("newer-b", "w2", owner=newer_owner)])
-
-    assert restore.edited(pod("webhook-a")) is None
-    assert key_of(pod("newer-b")) not in restore.writes
-    for name in ("network-b", "webhook-b"):
-        added = restore.edited(pod(name))
-        assert (added["spec"]["nodeName"], added["status"]) == ("w2", {"phase": "Pending", "qosClass": "BestEffort"})
-        assert added["metadata"]["uid"] != f"uid-{name}"
+    assert restore([model], control_plane=machines) == ["node.loses_role cp2"]
+    assert restore.writes == {}
 
 
-def test_pods_do_not_return_to_a_worker_that_has_failed(restore):
-    owner = make("ReplicaSet", "webhook-1")
-    failed = node("w1", taints=["node.kubernetes.io/unreachable"])
-
-    restore(
-        [node("w1"), pod("old", owner=owner)],
-        [failed, pod("old", owner=owner, **DELETING), pod("new", "w2", owner=owner)],
+@pytest.mark.parametrize("remains", [[], [node("w1", taints=UNREACHABLE)]], ids=["removed", "unreachable"])
+@pytest.mark.parametrize("is_exact", [False, True])
+def test_pods_and_webhooks_on_a_lost_node_are_named_but_not_moved(restore, remains, is_exact):
+    owner = make("ReplicaSet", "policy-1")
+    client = {"service": {"namespace": "shop", "name": "policy"}}
+    webhooks = [{"name": "pods.example.com", "failurePolicy": "Fail", "clientConfig": client}]
+    constant = [node("w2", "10.1.2.0/24"), make("ValidatingWebhookConfiguration", "policy") | {"webhooks": webhooks}]
+    old, new = (
+        make("EndpointSlice", "policy-a", labels={"kubernetes.io/service-name": "policy"})
+        | {"addressType": "IPv4", "endpoints": [{"addresses": ["10.1.0.2"], "nodeName": name}]}
+        for name in ("w1", "w2")
     )
 
-    assert restore.edited(failed)["spec"] == failed["spec"]
-    assert restore.edited(pod("old")) is None
-    assert restore.edited(pod("new"))["spec"]["nodeName"] == "w2"
+    effects = restore(
+        [*constant, node("w1"), pod("a", owner=owner), old],
+        [*constant, *remains, pod("b", "w2", owner=owner), new],
+        is_exact=is_exact,
+    )
+
+    assert effects[:2] == ["webhook.stranded policy", f"pod.stranded policy{' prevented' * (not is_exact)}"]
+    assert restore.writes == {}
+    assert restore.cluster.lost_nodes == (() if is_exact else ("w1",))
 
 
-def test_newer_pod_of_a_stateful_set_stops_before_the_next_one_starts(restore):
+def replaced_pod(name):
     fields = {"owner": STATEFUL_SET, "spec": {"volumes": [CLAIM_VOLUME]}}
+    return pod(name, **fields), pod(name, "w2", uid="new", **fields)
 
-    assert restore([pod("db-0", **fields)], [pod("db-0", uid="new", **fields)]) == ["pod.overlaps db-0 prevented"]
+
+WORKERS = [node("w1"), node("w2", "10.1.2.0/24")]
+
+
+@pytest.mark.parametrize(("name", "policy"), [("db-0", "OrderedReady"), ("db-1", "Parallel")])
+def test_newer_pod_of_a_stateful_set_stops_before_the_next_one_starts(restore, name, policy):
+    constant = [*WORKERS, workload("StatefulSet", podManagementPolicy=policy)]
+    old, new = replaced_pod(name)
+
+    assert restore([*constant, old], [*constant, new]) == [f"pod.overlaps {name} prevented"]
     expected = {"uid": "new", "deletionTimestamp": "2026-08-20T04:30:30Z", "deletionGracePeriodSeconds": 30}
-    assert restore.edited(pod("db-0"))["metadata"].items() >= expected.items()
+    assert restore.edited(old)["metadata"].items() >= expected.items()
+    assert "on w2" in summary_lines(restore.impact)[0]
+
+
+@pytest.mark.parametrize(
+    ("name", "before", "after", "effects"),
+    [
+        pytest.param("db-1", WORKERS, WORKERS, ["pod.overlaps db-1"], id="waits for its predecessor"),
+        pytest.param("db-0", WORKERS, [node("w1"), node("w2", taints=UNREACHABLE)], [], id="successor on a dead Node"),
+        pytest.param(
+            "db-0",
+            [*WORKERS, node("w3", "10.1.3.0/24")],
+            WORKERS,
+            ["pod.overlaps db-0", "node.returns w3"],
+            id="could be scheduled on a lost Node",
+        ),
+    ],
+)
+def test_old_pod_of_a_stateful_set_is_restored_if_the_next_one_might_never_run(restore, name, before, after, effects):
+    old, new = replaced_pod(name)
+
+    assert restore([STATEFUL_SET, *before, old], [STATEFUL_SET, *after, new]) == effects
+    assert restore.writes == {}
+
+
+def test_workloads_that_were_available_are_recorded(restore):
+    constant = [
+        make("Deployment", "web", spec={"replicas": 3}, status={"readyReplicas": 2}),
+        make("Deployment", "broken", spec={"replicas": 1}),
+        make("StatefulSet", "db", spec={"replicas": 1}, status={"readyReplicas": 1}),
+        make("DaemonSet", "logs", status={"desiredNumberScheduled": 2, "numberReady": 2}),
+    ]
+
+    restore([*constant, pod("db-0", owner=STATEFUL_SET)], constant)
+
+    recorded = [(entry.name, entry.unready_pods, entry.is_unchanged) for entry in restore.cluster.workloads]
+    assert recorded == [("web", 1, True), ("db", 0, False), ("logs", 0, True)]
+    assert restore.cluster.uid == "uid-kube-system"
 
 
 # Changes that are only named

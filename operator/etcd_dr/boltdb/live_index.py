@@ -1,4 +1,4 @@
-"""Find the keys that differ between two databases, with 24 bytes of memory per key.
+"""Find the keys that differ between two databases, with 32 bytes of memory per key.
 
 The files need not share any history, and may be compacted differently. Records are compared by a hash of the key and of
 the CRC-32C of the record, which includes its revisions.
@@ -29,11 +29,13 @@ class LiveIndex:
         self.selected: dict[bytes, int] = {}
         self._source = source
         self._hashes, self._offsets, self._sizes = array("q"), array("q"), array("q")
+        self._name_hashes = array("q")
         for record, offset in records:
             if key := parse_record_key(record):
                 if select is not None and select(key, record):
                     self.selected[key] = len(self._hashes)
                 self._hashes.append(hash((key, crc32c.crc32c(record))))
+                self._name_hashes.append(hash(key.rpartition(b"/")[2]))
                 self._offsets.append(offset)
                 self._sizes.append(len(record))
 
@@ -44,6 +46,11 @@ class LiveIndex:
         """Return the row numbers of the records that the other database lacks or has in another version, by key."""
         own, others = (np.frombuffer(index._hashes, dtype=np.int64) for index in (self, other))  # noqa: SLF001
         rows = np.flatnonzero(np.isin(own, others, assume_unique=True, invert=True))
+        return {parse_record_key(self.read(row)): row for row in rows.tolist()}
+
+    def find_named(self, name: bytes) -> dict[bytes, int]:
+        """Return the row numbers of the records whose keys have this last path segment, by key."""
+        rows = np.flatnonzero(np.frombuffer(self._name_hashes, dtype=np.int64) == hash(name))
         return {parse_record_key(self.read(row)): row for row in rows.tolist()}
 
     def read(self, row: int) -> bytes:

@@ -34,6 +34,7 @@ from etcd_dr.domain.recovery.execution.status import RecoveryStatus, StepStatus
 from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.planning.platform import PlanningRules
 from etcd_dr.domain.recovery.reporting.report import RecoveryReport
+from etcd_dr.domain.workloads.availability import WorkloadAvailability
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 
 
@@ -310,9 +311,10 @@ class RecoveryStatusDocument(JsonDocument):
     last_failure: JournalEntryDocument | None
     commands: tuple[str, ...]
     steps: list[StepStatusDocument]
+    availability: WorkloadAvailability | None
 
     @classmethod
-    def of(cls, status: RecoveryStatus) -> Self:
+    def of(cls, status: RecoveryStatus, availability: WorkloadAvailability | None = None) -> Self:
         return cls(
             recovery_id=status.recovery_id,
             cluster=status.cluster,
@@ -328,6 +330,7 @@ class RecoveryStatusDocument(JsonDocument):
             last_failure=JournalEntryDocument.of(status.last_failure) if status.last_failure else None,
             commands=status.commands,
             steps=[StepStatusDocument.of(step) for step in status.steps],
+            availability=availability,
         )
 
 

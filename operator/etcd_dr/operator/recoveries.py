@@ -14,6 +14,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
@@ -76,6 +77,7 @@ from etcd_dr.wiring.recovery_platform import RecoveryWiring
 from etcd_dr.wiring.session_dependencies import ConfiguredSessionDependencies
 from etcd_dr.wiring.stores import layout_of, open_target_store
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.recovery.applications.check import await_workloads
 from etcd_dr.workflows.recovery.execution.run import (
     RecoveryOutcome,
     abort_recovery,
@@ -463,7 +465,8 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
             outcome = run_plan(plan, ports, by=self._owner, read_facts=facts_now, on_entry=on_entry)
         else:
             outcome = resume_recovery(recovery_id, ports, by=self._owner, read_facts=facts_now, on_entry=on_entry)
-        return copy_old_data(outcome)
+        kubeconfig = os.environ.get("KUBECONFIG")
+        return copy_old_data(await_workloads(outcome, kubeconfig=Path(kubeconfig) if kubeconfig else None))
 
     def _running_status(self) -> RequestStatus:
         status = recovery_status(RequestPhase.RUNNING, self._details)

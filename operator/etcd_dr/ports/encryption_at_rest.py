@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
+from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.nodes.kms import DataKeys, KmsProvider
 
 
@@ -21,6 +22,9 @@ class ConfiguredKeys(ValueDecryptor, Protocol):
 
     @property
     def kms_providers(self) -> Sequence[KmsProvider]: ...
+
+    def encrypt_like(self, key: bytes, value: bytes, model: KeyVersion) -> bytes | None:
+        """Encrypt the value of an etcd key with the encryption key of `model`. Return None if that key is missing."""
 
     def with_data_keys(self, data_keys: DataKeys) -> ConfiguredKeys:
         """Return a copy that also decrypts the values whose keys a KMS plugin has unwrapped."""

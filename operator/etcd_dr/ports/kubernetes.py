@@ -191,6 +191,22 @@ class ApiServer(Protocol):
     def close(self) -> None: ...
 
 
+class WorkloadApi(Protocol):
+    """Reads workloads, pods, Nodes, Namespaces, Leases and Events. `resource` is a plural name, such as `pods`."""
+
+    def get(self, resource: str, namespace: str, name: str) -> StoredObject | None: ...
+
+    def list(
+        self, resource: str, namespace: str = "", *, labels: str = "", fields: str = "", only_metadata: bool = False
+    ) -> Iterator[StoredObject]:
+        """Yield the objects that match a label selector and a field selector, one page at a time."""
+
+    def delete(self, stored: StoredObject) -> None:
+        """Delete an object gracefully, unless it no longer exists."""
+
+    def close(self) -> None: ...
+
+
 class ObjectServer(Protocol):
     """Reads and restores Kubernetes objects with the user's credentials.
 

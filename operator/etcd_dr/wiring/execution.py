@@ -14,7 +14,7 @@ from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.etcd import AdminConnector
-from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
+from etcd_dr.ports.kubernetes import ApiAccess, ApiServer, WorkloadApi
 from etcd_dr.wiring.members import connect_etcd
 from etcd_dr.wiring.recovery import recoveries_dir, recovery_journal
 from etcd_dr.wiring.toolset import ConfiguredToolset, snapshot_limits
@@ -88,6 +88,11 @@ def recovery_ports(
 
         return open_api_server(access)
 
+    def workload_api(access: ApiAccess | Path) -> WorkloadApi:
+        from etcd_dr.adapters.kubernetes.workloads import open_workload_api
+
+        return open_workload_api(access)
+
     tools = ConfiguredToolset(_without_lost_endpoints(target), context, archive)
     journal_store = None if no_store_writes or archive is None else with_more_stores(archive, unselected_stores)
     return RecoveryPorts(
@@ -106,6 +111,7 @@ def recovery_ports(
         control_plane=control_plane,
         access=platform.access(target, context),
         kubernetes=api_server,
+        workloads=workload_api,
         has_store=archive is not None,
         no_store_writes=no_store_writes,
         limits=platform.limits(target),

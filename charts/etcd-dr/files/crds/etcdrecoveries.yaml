@@ -220,6 +220,8 @@ spec:
                     seconds: {type: number, description: The time in seconds from the first step until the recovered cluster was verified.}
                     lost: {type: string}
                     verified: {type: string}
+                    workloads: {type: string, description: How many of the restore point's available workloads are available again.}
+                    unavailableWorkloads: {type: array, items: {type: string}, description: 'The other workloads, with the reasons.'}
                     stillOut: {type: array, items: {type: string}, description: Members that have not been recovered yet.}
                     setAside: {type: array, items: {type: string}, description: The locations to which the old data was moved.}
                     afterwards: {type: array, items: {type: string}, description: The remaining manual steps.}

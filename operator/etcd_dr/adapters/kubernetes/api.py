@@ -103,6 +103,7 @@ _ERRORS_BY_STATUS: dict[int, tuple[type[KubernetesError], str]] = {
 _HTML_TITLE = re.compile(r"<title>\s*([^<]*?)\s*</title>", re.IGNORECASE)
 _CERTIFICATE_ALERT = re.compile(r"ALERT_(CERTIFICATE_EXPIRED|BAD_CERTIFICATE)")  # OpenSSL's names
 JSON = "application/json"
+METADATA_LIST = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io,application/json"
 Result = TypeVar("Result")
 _CONNECT_SECONDS = 3.0
 _MAX_RETRIES = 10
@@ -183,7 +184,7 @@ class KubernetesApi:
             return {}
 
     def pages(
-        self, path: str, *, seconds: CallTimeout = _DEFAULT_TIMEOUT_SECONDS, accept: str = JSON
+        self, path: str, *, seconds: CallTimeout = _DEFAULT_TIMEOUT_SECONDS, accept: str = JSON, **selectors: str
     ) -> Iterator[KubernetesObject]:
         """List a collection and yield each page of results. `seconds` is the timeout for each page.
 
@@ -194,12 +195,12 @@ class KubernetesApi:
         while True:
             try:
                 query = {"continue": continue_token} if continue_token else {}
-                page = self.get(path, seconds=seconds, accept=accept, limit=_PAGE_SIZE, **query)
+                page = self.get(path, seconds=seconds, accept=accept, limit=_PAGE_SIZE, **selectors, **query)
             except HistoryExpired:
                 if not continue_token:
                     raise
                 # An unpaginated list cannot expire (client-go, pager.go).
-                page = self.get(path, seconds=seconds, accept=accept)
+                page = self.get(path, seconds=seconds, accept=accept, **selectors)
             yield page
             continue_token = str((page.get("metadata") or {}).get("continue") or "")
             if not continue_token:

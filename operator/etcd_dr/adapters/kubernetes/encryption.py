@@ -1,4 +1,4 @@
-"""Decryption of values that kube-apiserver encrypted at rest, using its EncryptionConfiguration.
+"""Decrypts and encrypts values as kube-apiserver does at rest, using its EncryptionConfiguration.
 
 - An encrypted value starts with `k8s:enc:PROVIDER:v1:KEYNAME:`. Both the key name and the data can contain colons, and
   key names need not be unique. As in kube-apiserver, every key whose prefix matches is tried.
@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import copy
 import json
+import os
 import re
 import shlex
 from base64 import b64decode
@@ -33,16 +34,18 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 from cryptography.hazmat.primitives.padding import PKCS7
 
 from etcd_dr.adapters.local_files import read_user_file
+from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.nodes.encryption import derive_encryption_config
 from etcd_dr.domain.nodes.kms import DataKeys, KmsProvider, KmsValue
+from etcd_dr.domain.objects.compression import COMPRESSED_PREFIX
 from etcd_dr.domain.objects.stored import StoredObject, read_object
 from etcd_dr.domain.snapshots.key_files import ENCRYPTED_PREFIXES, key_entries, kms_providers
 from etcd_dr.domain.yaml_loader import LimitedLoader, exceeded_limit, load_documents
 from etcd_dr.errors import ConfigError, DecryptionFailed, EtcdDrError
 from etcd_dr.hints import ShellCommand, hint
 
-_PLAINTEXT_PREFIXES = (b"k8s\0", b"{", b"\xd9\xd9\xf7")
-"""The first bytes of an unencrypted value in protobuf, JSON and CBOR format."""
+_PLAINTEXT_PREFIXES = (b"k8s\0", b"{", b"\xd9\xd9\xf7", COMPRESSED_PREFIX)
+"""The first bytes of an unencrypted value in protobuf, JSON and CBOR format, and of a compressed value."""
 _KEY_SIZES = {"aescbc": (16, 24, 32), "aesgcm": (16, 24, 32), "secretbox": (32,)}
 
 OnDecryptionFailure = Callable[[StoredObject, EtcdDrError], object]
@@ -93,15 +96,25 @@ class AtRestDecryptor:
                 return _decrypt_kms(self._data_keys[encrypted.key], encrypted, key)
         if not value.startswith(ENCRYPTED_PREFIXES):
             return value
-        for prefix, encryption_key in self._keys:
-            if value.startswith(prefix):
-                try:
-                    return _DECRYPTORS[encryption_key.provider](encryption_key.secret, value[len(prefix) :], key)
-                except (InvalidTag, ValueError):
-                    continue
+        if (decrypted := self._try_keys(key, value)) is not None:
+            return decrypted[1]
         if self._on_failure is not None and (stored_object := read_object(key, value)) is not None:
             self._on_failure(stored_object, self._decryption_error(stored_object, value))
         return value
+
+    def encrypt_like(self, key: bytes, value: bytes, model: KeyVersion) -> bytes | None:
+        if (decrypted := self._try_keys(model.key, model.value or b"")) is None:
+            return None
+        encryption_key = decrypted[0]
+        return encryption_key.prefix + _ENCRYPTORS[encryption_key.provider](encryption_key.secret, value, key)
+
+    def _try_keys(self, key: bytes, value: bytes) -> tuple[ProviderKey, bytes] | None:
+        for prefix, encryption_key in self._keys:
+            if value.startswith(prefix):
+                with suppress(InvalidTag, ValueError):
+                    decrypt = _DECRYPTORS[encryption_key.provider]
+                    return encryption_key, decrypt(encryption_key.secret, value[len(prefix) :], key)
+        return None
 
     def has_key_for(self, value: bytes) -> bool:
         return any(value.startswith(prefix) for prefix, _ in self._keys)
@@ -165,6 +178,31 @@ _DECRYPTORS: dict[str, Callable[[bytes, bytes, bytes], bytes]] = {
     "aescbc": _decrypt_aescbc,
     "aesgcm": _decrypt_aesgcm,
     "secretbox": _decrypt_secretbox,
+}
+
+
+def _encrypt_aescbc(secret: bytes, value: bytes, _key: bytes) -> bytes:
+    vector = os.urandom(16)
+    padder = PKCS7(128).padder()
+    cipher = Cipher(AES(secret), CBC(vector)).encryptor()
+    return vector + cipher.update(padder.update(value) + padder.finalize()) + cipher.finalize()
+
+
+def _encrypt_aesgcm(secret: bytes, value: bytes, key: bytes) -> bytes:
+    nonce = os.urandom(12)
+    return nonce + AESGCM(secret).encrypt(nonce, value, key)
+
+
+def _encrypt_secretbox(secret: bytes, value: bytes, _key: bytes) -> bytes:
+    from nacl.secret import SecretBox  # noqa: PLC0415
+
+    return bytes(SecretBox(secret).encrypt(value))
+
+
+_ENCRYPTORS: dict[str, Callable[[bytes, bytes, bytes], bytes]] = {
+    "aescbc": _encrypt_aescbc,
+    "aesgcm": _encrypt_aesgcm,
+    "secretbox": _encrypt_secretbox,
 }
 
 

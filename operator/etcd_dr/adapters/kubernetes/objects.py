@@ -9,7 +9,7 @@ import threading
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from etcd_dr.adapters.kubernetes.api import CallLimits, KubernetesApi, sleep
+from etcd_dr.adapters.kubernetes.api import METADATA_LIST, CallLimits, KubernetesApi, sleep
 from etcd_dr.domain.objects.resources import ApiResource, ApiResources
 from etcd_dr.errors import KubernetesError, ResourceMissing
 from etcd_dr.ports.context import Pause
@@ -21,7 +21,6 @@ _ACCEPT_AGGREGATED_DISCOVERY = (
     "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,"
     "application/json"
 )
-_ACCEPT_METADATA = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io,application/json"
 READ_SECONDS = 30.0
 """The read timeout, which allows for slow conversion webhooks of custom resources."""
 WRITE_SECONDS = 70.0
@@ -116,7 +115,7 @@ class KubernetesObjects:
     def list(
         self, resource: ApiResource, namespace: str = "", *, only_metadata: bool = False
     ) -> Iterator[KubernetesObject]:
-        accept = _ACCEPT_METADATA if only_metadata else "application/json"
+        accept = METADATA_LIST if only_metadata else "application/json"
         yielded_uids = set[str]()
         for page in self._api.pages(resource.path(namespace), accept=accept, seconds=self._read_limits):
             for item in page.get("items") or ():

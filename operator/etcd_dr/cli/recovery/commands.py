@@ -21,7 +21,7 @@ from etcd_dr.cli.invocation import Invocation, confirm, pass_invocation
 from etcd_dr.cli.output import OutputFormat, Page, PageElement, Screen, draw, hint_block
 from etcd_dr.cli.parameters import PATH, collect_options, yes_option
 from etcd_dr.cli.process import whoami
-from etcd_dr.cli.recovery.outcome import print_outcome, print_past_recovery
+from etcd_dr.cli.recovery.outcome import print_outcome, print_past_recovery, user_kubeconfig, with_workloads
 from etcd_dr.cli.recovery.pages import (
     assessment_page,
     assessment_sentences,
@@ -45,7 +45,13 @@ from etcd_dr.cli.recovery.platform import RecoveryCli
 from etcd_dr.cli.recovery.progress import show_progress
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.restore import open_dialog
-from etcd_dr.cli.recovery.result_pages import current_status_lines, remaining_changes_page, status_page, status_table
+from etcd_dr.cli.recovery.result_pages import (
+    availability_page,
+    current_status_lines,
+    remaining_changes_page,
+    status_page,
+    status_table,
+)
 from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.recovery import (
@@ -68,10 +74,12 @@ from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.method_choice import NO_CHOICE, RecoveryChoice, unattended_recovery_hint
 from etcd_dr.domain.recovery.planning.source_choice import format_restore_point_flags
-from etcd_dr.errors import FileUnreadable, NoUsableMember, RecoveryError, UsageError
+from etcd_dr.domain.workloads.availability import WorkloadAvailability
+from etcd_dr.errors import Cancelled, EtcdDrError, FileUnreadable, NoUsableMember, RecoveryError, UsageError
 from etcd_dr.hints import ShellCommand, format_flags, hint
 from etcd_dr.workflows.journal.status import read_recoveries, read_recovery
 from etcd_dr.workflows.journal.store import require_plan
+from etcd_dr.workflows.recovery.applications.check import check_workloads, has_workloads
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
 from etcd_dr.workflows.recovery.execution.foreign_data import describe_foreign_data, find_nodes_with_foreign_data
 from etcd_dr.workflows.recovery.execution.run import (
@@ -431,6 +439,7 @@ def resume(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
                 on_entry=progress.show,
             )
         if prior_progress.state.is_terminal:
+            outcome = with_workloads(invocation, outcome)  # The report has just been written again, without them.
             return print_past_recovery(invocation, session, copy_old_data(outcome, is_retry=True))
         print_outcome(invocation, session, outcome, verbose=options.verbose)
         return 0
@@ -534,7 +543,8 @@ def status(invocation: Invocation, *, recovery_id: str | None, state_dir: Path |
     """Show the progress of recoveries.
 
     Shows who holds the recovery lock and what you can do next. With a recovery ID, shows every step of that recovery.
-    If there is no unfinished recovery, shows when the last recovery ended and the current state of the cluster.
+    If it is a finished restore, also checks whether the workloads of the restore point are available now. If there is no
+    unfinished recovery, shows when the last recovery ended and the current state of the cluster.
 
     Exit status: 69 if the cluster is down and there is no unfinished recovery. In that case, run `etcd-dr restore`.
 
@@ -550,8 +560,11 @@ def status(invocation: Invocation, *, recovery_id: str | None, state_dir: Path |
         if recovery_id is not None:
             recovery_id = session.resolve_recovery_id(recovery_id) or recovery_id
             recovery = read_recovery(recovery_id, journal, archive=archive)
+            is_finished = recovery.state is RecoveryState.FINISHED
+            availability = _check_workloads(invocation, session, recovery_id) if is_finished else None
             invocation.print_result(
-                RecoveryStatusDocument.of(recovery), _complete_hints(invocation, status_page(recovery, now=now))
+                RecoveryStatusDocument.of(recovery, availability),
+                _complete_hints(invocation, [status_page(recovery, now=now), availability_page(availability)]),
             )
             return 0
         recoveries = read_recoveries(journal, archive=archive)
@@ -574,6 +587,22 @@ def status(invocation: Invocation, *, recovery_id: str | None, state_dir: Path |
         )
         invocation.print_result(document, _complete_hints(invocation, page()))
         return NoUsableMember.exit_status if current is not None and current.is_down else 0
+
+
+def _check_workloads(invocation: Invocation, session: RecoverySession, recovery_id: str) -> WorkloadAvailability | None:
+    """The nodes are searched for only now, because the rest of `recover status` does not need them."""
+    try:
+        outcome = read_recovery_outcome(recovery_id, session.journal())
+        if not has_workloads(outcome):
+            return None
+        with open_session(
+            invocation, state_dir=session.state_dir, nodes=NodeSearch.OPTIONAL, is_unattended=True
+        ) as with_nodes:
+            return check_workloads(outcome, with_nodes.ports(), kubeconfig=user_kubeconfig(invocation))
+    except Cancelled:
+        raise
+    except EtcdDrError as error:
+        return WorkloadAvailability(checked_at=session.context.clock.now(), problem=str(error))
 
 
 def _progress_screen(invocation: Invocation) -> Screen | None:

@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
+from pathlib import Path
 
+from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.adapters.local_copies import LocalCopy, find_local_copies
 from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.recovery.pages import complete_hints
-from etcd_dr.cli.recovery.result_pages import local_copies_page, outcome_page, past_recovery_page
+from etcd_dr.cli.recovery.result_pages import availability_page, local_copies_page, outcome_page, past_recovery_page
 from etcd_dr.documents.recovery import CurrentQuorumDocument, RecoveryOutcomeDocument, UnencryptedCopyDocument
 from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.reporting.report import with_safety_copies
+from etcd_dr.domain.text import format_duration
 from etcd_dr.errors import NoUsableMember
 from etcd_dr.wiring.recovery import recoveries_dir
+from etcd_dr.workflows.recovery.applications.check import Waiting, await_workloads, has_workloads
 from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome
 from etcd_dr.workflows.recovery.execution.safety_copies import copy_old_data, nodes_to_copy
 from etcd_dr.workflows.recovery.session import RecoverySession
@@ -34,6 +41,7 @@ def print_past_recovery(invocation: Invocation, session: RecoverySession, outcom
         document,
         [
             complete_hints(past_recovery_page(outcome, current, now=now), invocation.hints.complete),
+            availability_page(outcome.report.availability),
             local_copies_page(copies),
         ],
     )
@@ -48,11 +56,12 @@ def print_outcome(
     is_loss_shown: bool = False,
     verbose: bool,
 ) -> None:
-    """Print the result of a recovery, and copy its old data to this machine.
+    """Wait for the workloads, print the result of a recovery, and copy its old data to this machine.
 
     Text is printed before the copies are made, so that the user can start on the remaining tasks. A document is printed
     afterward, because it lists the copies.
     """
+    outcome = with_workloads(invocation, outcome)
     recoveries = recoveries_dir(session.state_dir, session.cluster)
     nodes = nodes_to_copy(outcome)
     page = outcome_page(
@@ -72,6 +81,27 @@ def print_outcome(
     invocation.print_result(
         _outcome_document(outcome, copies), local_copies_page(copies if nodes else (), verbose=verbose)
     )
+
+
+def user_kubeconfig(invocation: Invocation) -> Path | None:
+    return Path(files) if (files := invocation.environment.get("KUBECONFIG")) else None
+
+
+def with_workloads(invocation: Invocation, outcome: RecoveryOutcome) -> RecoveryOutcome:
+    """Wait for the workloads. Ctrl-C skips only the wait, but any other signal also cancels the work that follows."""
+    ports = outcome.ports
+    if ports is None or not has_workloads(outcome):
+        return outcome
+    limit = format_duration(ports.limits.workloads_deadline)
+    announce = partial(invocation.note, f"Waiting for the workloads, for up to {limit}. To skip this, press Ctrl-C.")
+    with cancel_on_signals() as switch:
+        if ports.context.cancellation.is_cancelled:
+            switch.cancel(signal.SIGINT.name)
+        waiting = Waiting(ports.context.with_cancellation(switch), CancellablePause(switch), announce)
+        outcome = await_workloads(outcome, kubeconfig=user_kubeconfig(invocation), waiting=waiting)
+    if switch.is_cancelled and switch.reason != signal.SIGINT.name:
+        signal.raise_signal(signal.Signals[switch.reason])
+    return outcome
 
 
 def _make_safety_copies(invocation: Invocation, outcome: RecoveryOutcome) -> RecoveryOutcome:

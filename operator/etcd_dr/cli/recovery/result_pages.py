@@ -47,6 +47,7 @@ from etcd_dr.domain.text import (
     format_timestamp,
     singular_or_plural,
 )
+from etcd_dr.domain.workloads.availability import WorkloadAvailability
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome
 
@@ -121,7 +122,15 @@ def _outcome_headline(outcome: RecoveryOutcome) -> tuple[str, str]:
         return f"the control plane of {plan.cluster} is recovered, but a webhook rejects new pods", "doubtful"
     if any(difference.code == VERSION_DIFFERS and difference.hinders for difference in plan.surroundings):
         return f"{plan.cluster} is recovered, but its data and its control plane have different versions", "doubtful"
-    return f"{plan.cluster} is recovered and verified", "good"
+    return _verified_headline(plan.cluster, report.availability)
+
+
+def _verified_headline(cluster: str, availability: WorkloadAvailability | None) -> tuple[str, str]:
+    headline = f"{cluster} is recovered and verified"
+    if availability is None or not availability.missing:
+        return headline, "good"
+    workloads = format_count(len(availability.missing), "workload is", "workloads are")
+    return f"{headline}, but {workloads} not {'known to be ' if availability.unknown else ''}available", "doubtful"
 
 
 def _state_rows(outcome: RecoveryOutcome) -> Iterator[tuple[str, Cell]]:
@@ -133,9 +142,22 @@ def _state_rows(outcome: RecoveryOutcome) -> Iterator[tuple[str, Cell]]:
         yield from (("Kubernetes", hint_cell(text)) for text in _describe_kubernetes_check(report.kubernetes))
     elif label := ReportingRules.for_platform(outcome.plan.platform).untested_kubernetes_label:
         yield "Kubernetes", hint_cell(label)
+    if report.availability is not None:
+        yield from _workload_rows(report.availability, is_complete=False)
     if version := report.kubernetes.get("version"):
         yield "version", str(version)
     yield "backups", _describe_backups(report)
+
+
+def _workload_rows(availability: WorkloadAvailability, *, is_complete: bool) -> Iterator[tuple[str, Cell]]:
+    for number, line in enumerate(availability.summary_lines(is_complete=is_complete)):
+        yield "" if number else "workloads", hint_cell(line)
+
+
+def availability_page(availability: WorkloadAvailability | None) -> Page:
+    if availability is not None:
+        yield ["", key_value_table(list(_workload_rows(availability, is_complete=True)))]
+        yield next_steps_list(availability.next_steps(), verbose=True)
 
 
 def _describe_etcd(verification: StepFacts) -> str:

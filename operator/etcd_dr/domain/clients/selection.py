@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from etcd_dr.domain.object_keys import STANDARD_PREFIXES, ClusterKeys
+from etcd_dr.domain.objects.compression import COMPRESSED_PREFIX
 from etcd_dr.domain.protobuf import encode_field
 
 _LEASE_FIELD = 6  # The last field of mvccpb.KeyValue.
@@ -14,7 +15,7 @@ _LEASED_FOLDERS = tuple(
     for prefix in STANDARD_PREFIXES
     for folder in (b"events", b"masterleases", b"peerserverleases")
 )
-_VALUE_MARKERS = (b"k8s\0", b"k8s:enc:")
+_VALUE_MARKERS = (b"k8s\0", b"k8s:enc:", COMPRESSED_PREFIX)
 _HEAD_BYTES = 64  # Enough for the fields between the key and the value, and for a marker.
 _COMPACTOR_KEY = b"compact_rev_key"
 

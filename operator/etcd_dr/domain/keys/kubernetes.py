@@ -12,8 +12,9 @@ from dataclasses import dataclass
 
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.object_keys import MARKER_SUFFIXES, detect_cluster_prefixes, events_folder, is_built_in_group
+from etcd_dr.domain.objects.compression import COMPRESSED_PREFIX
 
-_PROTOBUF_OR_ENCRYPTED = (b"k8s\0", b"k8s:enc:")
+_BINARY_PREFIXES = (b"k8s\0", b"k8s:enc:", COMPRESSED_PREFIX)
 _SELF_DESCRIBED_CBOR = b"\xd9\xd9\xf7"
 
 
@@ -49,13 +50,13 @@ def _is_kubernetes_object(version: KeyVersion) -> bool:
     value = version.value or b""
     if value.startswith(_SELF_DESCRIBED_CBOR):
         return b"apiVersion" in value and b"creationTimestamp" in value
-    return value.startswith(_PROTOBUF_OR_ENCRYPTED) or _json_api_group(version.key, value) is not None
+    return value.startswith(_BINARY_PREFIXES) or _json_api_group(version.key, value) is not None
 
 
 def _may_be_namespace(version: KeyVersion) -> bool:
     """Exclude plain data, and custom resources whose plural name is also `namespaces`."""
     value = version.value or b""
-    return value.startswith(_PROTOBUF_OR_ENCRYPTED) or _json_api_group(version.key, value) == ""
+    return value.startswith(_BINARY_PREFIXES) or _json_api_group(version.key, value) == ""
 
 
 def _json_api_group(key: bytes, value: bytes) -> str | None:

@@ -1,9 +1,9 @@
 """Decodes etcd values as Kubernetes objects.
 
 A value is protobuf (a `runtime.Unknown` envelope with the type in field 1 and the object in field 2), JSON or, for
-custom resources, CBOR. The API version and kind come from the value, and only the resource name comes from the key. An
-encrypted value is identified by its key alone. The API server's internal records, such as address ranges, master leases
-and marker keys, are not treated as objects.
+custom resources, CBOR. It can be compressed. The API version and kind come from the value, and only the resource name
+comes from the key. An encrypted value is identified by its key alone. The API server's internal records, such as address
+ranges, master leases and marker keys, are not treated as objects.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 from etcd_dr.domain.object_keys import ANY_PREFIX, ClusterKeys, ParsedObjectKey, is_built_in_group
 from etcd_dr.domain.objects.body import ObjectBody, ObjectField
 from etcd_dr.domain.objects.cbor import CBOR_PREFIX, decode_cbor_document
+from etcd_dr.domain.objects.compression import decompress
 from etcd_dr.domain.protobuf import MalformedProtobuf, encode_field, parse_protobuf
 
 OWNER_REFERENCE_FIELDS = {"kind": 1, "name": 3, "uid": 4, "apiVersion": 5, "controller": 6, "blockOwnerDeletion": 7}
@@ -162,14 +163,18 @@ class StoredObject:
         )
 
     @property
+    def generation(self) -> int:
+        """The number of changes to the spec, or 0 if the kind has no such counter."""
+        return self._metadata.number(_GENERATION)
+
+    @property
     def edit_fingerprint(self) -> tuple[object, ...]:
         """A value that changes when the object is edited, but not when only its status is updated.
 
         Kinds without a generation counter have no status, so every write to them counts as an edit.
         """
-        generation = next(iter(self._metadata.numbers(_GENERATION)), 0)
         user_annotations = {name: value for name, value in self.annotations.items() if "kubernetes.io/" not in name}
-        return self.uid, generation or self.revision, self.labels, user_annotations
+        return self.uid, self.generation or self.revision, self.labels, user_annotations
 
     @property
     def last_write(self) -> tuple[str, datetime | None]:
@@ -219,6 +224,7 @@ def read_object(key: bytes, value: bytes, *, revision: int = 0, keys: ClusterKey
     parsed_key = keys.parse_key(key)
     if parsed_key is None:
         return None
+    value = decompress(value)
     try:
         if value.startswith(_PROTOBUF_PREFIX):
             envelope = parse_protobuf(value[len(_PROTOBUF_PREFIX) :]).byte_strings
@@ -249,6 +255,7 @@ def may_be_terminating(value: bytes) -> bool:
     The check searches the raw bytes, which is about 100 times faster than decoding the object. In protobuf data, it
     looks for the encoding of field 9 (`deletionTimestamp`) followed by its nested field 1 (`seconds`).
     """
+    value = decompress(value)
     return (
         _DELETION_TIMESTAMP_BYTES.search(value) is not None
         if value.startswith(_PROTOBUF_PREFIX)

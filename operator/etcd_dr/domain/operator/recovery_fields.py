@@ -112,6 +112,8 @@ class RecoveryResourceReport(_RecoveryResourceModel):
     seconds: float | None = None
     lost: str = ""
     verified: str = ""
+    workloads: str = ""
+    unavailable_workloads: tuple[str, ...] = ()
     still_out: tuple[str, ...] = ()
     set_aside: tuple[str, ...] = ()
     afterwards: tuple[str, ...] = ()

@@ -54,11 +54,13 @@ from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.execution.status import MonitoredRecovery, MonitoredRecoveryState, RecoveryStatus
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.reporting.report import RecoveryReport, format_actual_loss
+from etcd_dr.domain.workloads.availability import WorkloadAvailability
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.domain.workloads.summary import heading, summary_lines
 from etcd_dr.errors import Failure
 from etcd_dr.hints import ShellCommand, hint, hint_commands, hint_parts
 
+_MAX_WORKLOADS = 1000
 _MAX_TASK_LENGTH = 10_000
 _MAX_PLAN_AGE = timedelta(hours=1)
 """The age at which a plan expires.
@@ -288,6 +290,12 @@ def _shorten(task: str) -> str:
     return task if len(task) <= _MAX_TASK_LENGTH else hint(task.partition("\n")[0], "See the recovery's report.")
 
 
+def _list_unavailable(availability: WorkloadAvailability | None) -> tuple[str, ...]:
+    lines = [workload.description for workload in availability.missing] if availability is not None else []
+    omitted = len(lines) - _MAX_WORKLOADS
+    return (*lines[:_MAX_WORKLOADS], f"and {omitted} more. See the recovery's report") if omitted > 0 else tuple(lines)
+
+
 def summarize_report(report: RecoveryReport, warnings: Sequence[str], *, is_finished: bool) -> RecoveryResourceReport:
     verification = report.verification if is_finished else {}
     verified = (
@@ -298,6 +306,8 @@ def summarize_report(report: RecoveryReport, warnings: Sequence[str], *, is_fini
         seconds=report.recovery_seconds,
         lost=(format_actual_loss(report) or report.planned_loss.text) if is_finished else "",
         verified=verified if verification.get("hash") is not None else "",
+        workloads=report.availability.summary if report.availability is not None else "",
+        unavailable_workloads=_list_unavailable(report.availability),
         still_out=report.still_out,
         set_aside=tuple(f"{node}: {path}" for node, path in sorted(report.set_aside.items())),
         afterwards=tuple(map(_shorten, (*report.afterwards, *report.advice))) if is_finished else (),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
@@ -15,43 +15,62 @@ from etcd_dr.domain.object_keys import (
     ClusterKeys,
     partition_keyspace,
 )
-from etcd_dr.domain.objects.stored import is_cluster_marker, read_object
+from etcd_dr.domain.objects.compression import COMPRESSED_PREFIX
+from etcd_dr.domain.objects.stored import is_cluster_marker, may_be_terminating, read_object
 from etcd_dr.domain.workloads.deletions import PendingDeletions, check_deletions
+from etcd_dr.domain.workloads.expected import ExpectedWorkloads, describe_cluster
 from etcd_dr.domain.workloads.impact import AffectedObject, EffectCode, EffectGroup, WorkloadImpact
 from etcd_dr.domain.workloads.jobs import check_cron_jobs, check_jobs
-from etcd_dr.domain.workloads.nodes import add_control_plane_nodes, check_nodes
+from etcd_dr.domain.workloads.nodes import LostNodes, add_control_plane_nodes, check_nodes
 from etcd_dr.domain.workloads.pods import PodChanges
-from etcd_dr.domain.workloads.reverted import (
+from etcd_dr.domain.workloads.reverted import check_operator, check_other_objects, check_stateful_workloads
+from etcd_dr.domain.workloads.run_results import RunResults
+from etcd_dr.domain.workloads.stateful_pods import check_stateful_pods
+from etcd_dr.domain.workloads.states import (
     ROUTINE_RESOURCES,
-    check_operator,
-    check_other_objects,
-    check_stateful_workloads,
+    ClusterStates,
+    ComparedRecords,
+    Edit,
+    Effect,
+    ObjectName,
+    RuleResults,
 )
-from etcd_dr.domain.workloads.states import ClusterStates, ComparedRecords, Edit, Effect, ObjectName, RuleResults
+from etcd_dr.domain.workloads.stranded import check_stranded_workloads, check_webhooks, find_stranded_workloads
 from etcd_dr.domain.workloads.volumes import check_volumes
 
-_NEEDED_FOLDER = re.compile(rb"/(?:cronjobs|jobs|minions|namespaces|persistentvolume(?:claim)?s|statefulsets)/")
+_NEEDED_FOLDER = re.compile(
+    rb"/(?:cronjobs|csinodes|customresourcedefinitions|daemonsets|deployments|jobs|minions|namespaces"
+    rb"|persistentvolume(?:claim)?s|statefulsets|(?:mutating|validating)webhookconfigurations)/"
+)
 _PROTOBUF_DELETION = b"\x4a\x08\x08"  # Field 9 of the metadata, with 8 bytes that start with the seconds.
 _METADATA_BYTES = 1024
 """In protobuf, only the type, the names and a few short fields precede the deletion timestamp."""
+_PREFIX_BYTES = 64  # Enough for the fields between the key and the value, and for the value's prefix.
 
 
 @dataclass(slots=True)
 class RecordSelector:
     """Selects the records of the restore point that the rules need even if they have not changed.
 
-    It sees every record, so it searches the raw bytes instead of decoding them.
+    It sees every record, so it searches the raw bytes instead of decoding them, unless they are encrypted or compressed.
     """
 
+    decrypt: Callable[[KeyVersion], KeyVersion] = lambda version: version
     may_be_terminating: list[bytes] = field(default_factory=list)
 
     def __call__(self, key: bytes, record: memoryview) -> bool:
-        head = bytes(record[len(key) : len(key) + _METADATA_BYTES])
-        is_protobuf = b"k8s\0" in head
-        if _PROTOBUF_DELETION in head if is_protobuf else b"deletionTimestamp" in bytes(record):
+        if self._may_be_terminating(key, record):
             self.may_be_terminating.append(key)
             return True
         return _NEEDED_FOLDER.search(key) is not None
+
+    def _may_be_terminating(self, key: bytes, record: memoryview) -> bool:
+        head = bytes(record[len(key) : len(key) + _METADATA_BYTES])
+        if head.find(b"k8s\0", 0, _PREFIX_BYTES) >= 0:
+            return _PROTOBUF_DELETION in head
+        if head.find(b"k8s:enc:", 0, _PREFIX_BYTES) >= 0 or head.find(COMPRESSED_PREFIX, 0, _PREFIX_BYTES) >= 0:
+            return may_be_terminating(self.decrypt(KeyVersion.parse(record)).value or b"")
+        return b"deletionTimestamp" in bytes(record)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,14 +79,19 @@ class AnalysisOptions:
     is_exact: bool = False
     control_plane: Sequence[MachineName] = ()
     deleted_nodes: Collection[str] = ()
+    lists_workloads: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Analysis:
-    """`writes` has the new value of each edited key, or None if the key is deleted."""
+    """`writes` has the new value of each edited key, or None if the key is deleted.
+
+    `expected` is empty unless the options ask for the list of workloads.
+    """
 
     impact: WorkloadImpact
     writes: Mapping[bytes, bytes | None]
+    expected: ExpectedWorkloads
 
 
 def find_clusters(restored: Mapping[bytes, KeyVersion]) -> tuple[ClusterKeys, ...]:
@@ -96,18 +120,26 @@ def analyze(records: ComparedRecords, selector: RecordSelector, options: Analysi
     clusters = find_clusters(records.restored)
     groups: dict[tuple[EffectCode, bool], list[AffectedObject]] = defaultdict(list)
     edits = []
+    restored_clusters = []
     writes: dict[bytes, bytes | None] = {}
     other_changes = Counter[str]()
     for keys in clusters:
-        own_records = records if is_same_cluster(records, keys) else ComparedRecords(records.restored)
+        own_records = records if is_same_cluster(records, keys) else records.without_newer_state()
         states = ClusterStates(own_records, keys, now=options.now)
         terminating = filter(None, (ObjectName.of_key(key, keys) for key in selector.may_be_terminating))
-        results = sorted(_run_rules(states, terminating, options), key=_by_namespace)
+        pods = PodChanges(states)
+        lost = LostNodes(states, deleted_nodes=options.deleted_nodes)
+        stranded = find_stranded_workloads(pods, lost.names)
+        results = [*_run_rules(states, pods, lost, terminating, options), *check_stranded_workloads(stranded)]
+        results.sort(key=_by_namespace)
+        if options.lists_workloads:
+            evicted_from = {node for nodes in stranded.values() for node in nodes if not options.is_exact}
+            restored_clusters.append(describe_cluster(states, pods, lost_nodes=evicted_from))
         edited = {result.subject for result in results if isinstance(result, Edit) and not options.is_exact}
         prefix = f"{keys.prefix}" if len(clusters) > 1 else ""
         for result in results:
             if isinstance(result, Effect):
-                if result.code is not EffectCode.FINALIZER_FORGOTTEN or result.subject not in edited:
+                if _applies(result, edited, is_exact=options.is_exact):
                     group = groups[result.code, result.is_prevented and not options.is_exact]
                     group.append(_describe(result.subject, result.detail, prefix))
             elif not options.is_exact:
@@ -123,22 +155,37 @@ def analyze(records: ComparedRecords, selector: RecordSelector, options: Analysi
         for is_prevented in (False, True)
         if (objects := groups[code, is_prevented])
     )
-    return Analysis(WorkloadImpact(effects=effects, edits=tuple(edits), other_changes=other_changes), writes)
+    impact = WorkloadImpact(effects=effects, edits=tuple(edits), other_changes=other_changes)
+    return Analysis(impact, writes, ExpectedWorkloads(clusters=tuple(restored_clusters)))
 
 
-def _run_rules(states: ClusterStates, terminating: Iterable[ObjectName], options: AnalysisOptions) -> RuleResults:
+def _run_rules(
+    states: ClusterStates,
+    pods: PodChanges,
+    lost: LostNodes,
+    terminating: Iterable[ObjectName],
+    options: AnalysisOptions,
+) -> RuleResults:
     deletions = PendingDeletions(states, terminating)
-    pods = PodChanges(states)
+    run_results = RunResults(states)
     yield from check_volumes(states, deletions)
     yield from check_deletions(states, deletions)
-    yield from check_jobs(states, pods)
-    yield from check_cron_jobs(states)
+    yield from check_jobs(states, pods, run_results)
+    yield from check_cron_jobs(states, run_results)
     yield from check_stateful_workloads(states, pods)
-    yield from check_nodes(states, pods, deleted_nodes=options.deleted_nodes)
+    yield from check_stateful_pods(states, pods, lost)
+    yield from check_webhooks(states, lost.names)
+    yield from check_nodes(states, deleted_nodes=options.deleted_nodes)
     yield from add_control_plane_nodes(states, options.control_plane)
     yield from check_operator(states)
     yield from check_other_objects(states)
     yield from (Effect(EffectCode.UNREADABLE, name) for name in states.unreadable)
+
+
+def _applies(effect: Effect, edited: Collection[ObjectName], *, is_exact: bool) -> bool:
+    if effect.code is EffectCode.RESULT_REVERTED:  # An exact restore repeats the run.
+        return not is_exact
+    return effect.code is not EffectCode.FINALIZER_FORGOTTEN or effect.subject not in edited
 
 
 def _by_namespace(result: Effect | Edit) -> tuple[str, ObjectName]:

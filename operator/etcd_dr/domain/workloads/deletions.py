@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from etcd_dr.domain.objects.stored import FINALIZERS, METADATA, StoredObject
+from etcd_dr.domain.object_keys import is_built_in_group
+from etcd_dr.domain.objects.stored import FINALIZERS, METADATA, OwnerReference, StoredObject
 from etcd_dr.domain.workloads.impact import EffectCode
 from etcd_dr.domain.workloads.states import ClusterStates, Effect, ObjectName, RuleResults
 
@@ -21,23 +22,38 @@ class PendingDeletions:
     def __init__(self, states: ClusterStates, candidates: Iterable[ObjectName]) -> None:
         """`candidates` must include every object that has a deletion timestamp at the restore point."""
         self._states = states
-        objects = ((name, states.before(name)) for name in candidates)
-        uids = {name: stored.uid for name, stored in objects if stored is not None and stored.is_terminating}
-        self.names = uids.keys()
-        self._uids = set(uids.values())
+        self.names = {name for name in candidates if (stored := states.before(name)) and stored.is_terminating}
+        definitions = states.restored_names("customresourcedefinitions")
+        self._defined_groups = {definition.name.partition(".")[2] for definition in definitions}
+        self._causes_by_owner: dict[str, str] = {}
 
     def cause(self, name: ObjectName, stored: StoredObject) -> str:
         """Return why Kubernetes would delete an object of the restore point, or an empty string."""
         if ObjectName("namespaces", "", name.namespace) in self.names:
             return f"namespace {name.namespace} was being deleted"
-        if name in self.names or ObjectName("customresourcedefinitions", "", name.resource) in self.names:
+        if stored.is_terminating or ObjectName("customresourcedefinitions", "", name.resource) in self.names:
             return f"{stored.kind} {name.name} was being deleted"
-        for owner in stored.owners:
-            is_stateful_set = (owner.group, owner.kind) == ("apps", "StatefulSet")
-            stateful_set = ObjectName("statefulsets", name.namespace, owner.name)
-            if owner.uid in self._uids or (is_stateful_set and not self._states.existed(stateful_set)):
-                return f"{owner.kind} {owner.name} was being deleted"
-        return ""
+        # The garbage collector keeps an object as long as any of its owners remains.
+        causes = [self._owner_cause(owner, name.namespace) for owner in stored.owners]
+        return causes[0] if causes and all(causes) else ""
+
+    def _owner_cause(self, owner: OwnerReference, namespace: str) -> str:
+        if owner.uid not in self._causes_by_owner:
+            self._causes_by_owner[owner.uid] = ""  # Owners can form a cycle.
+            self._causes_by_owner[owner.uid] = self._find_owner_cause(owner, namespace)
+        return self._causes_by_owner[owner.uid]
+
+    def _find_owner_cause(self, owner: OwnerReference, namespace: str) -> str:
+        match = self._states.find_owner(owner, namespace)
+        if match is None:  # An aggregated API server stores its objects elsewhere.
+            is_stored_here = is_built_in_group(owner.group) or owner.group in self._defined_groups
+            return f"{owner.kind} {owner.name} had been deleted" if is_stored_here else ""
+        name, stored = match
+        if stored.encrypted:
+            return f"{owner.kind} {owner.name} is unreadable"
+        if stored.is_terminating and "orphan" in stored.body.texts(METADATA, FINALIZERS):
+            return ""
+        return self.cause(name, stored)
 
 
 def check_deletions(states: ClusterStates, deletions: PendingDeletions) -> RuleResults:

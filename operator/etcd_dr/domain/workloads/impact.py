@@ -16,14 +16,20 @@ class EffectCode(StrEnum):
 
     VOLUME_DELETED = "volume.deleted"
     RESOURCE_DELETED = "resource.deleted"
+    VOLUME_ENDANGERED = "volume.endangered"
+    VOLUME_REUSED = "volume.reused"
     VOLUME_UNPROTECTED = "volume.unprotected"
     DELETION_RESUMES = "deletion.resumes"
     UNREADABLE = "object.unreadable"
     WORK_REPEATS = "work.repeats"
     WORK_MAY_REPEAT = "work.may_repeat"
+    RESULT_REVERTED = "work.result_reverted"
     DOWNGRADED = "workload.downgraded"
     SCALED_DOWN = "workload.scaled_down"
     POD_OVERLAPS = "pod.overlaps"
+    VOLUME_ATTACHED = "volume.attached"
+    WEBHOOK_STRANDED = "webhook.stranded"
+    POD_STRANDED = "pod.stranded"
     NODE_FORGOTTEN = "node.forgotten"
     NODE_LOSES_ROLE = "node.loses_role"
     NODE_RETURNS = "node.returns"
@@ -51,7 +57,7 @@ class EffectGroup(_ImpactRecord):
     """The objects for which a restore has the same consequence."""
 
     code: str
-    is_prevented: bool = Field(description="whether etcd-dr changes the restored data to prevent the consequence")
+    is_prevented: bool = Field(description="whether etcd-dr prevents the consequence")
     count: int
     objects: tuple[AffectedObject, ...]
 
@@ -86,8 +92,8 @@ class WorkloadImpact(_ImpactRecord):
 
     @property
     def destroyed(self) -> list[AffectedObject]:
-        """The objects whose data outside etcd would be deleted."""
-        return self.unprevented(EffectCode.VOLUME_DELETED, EffectCode.RESOURCE_DELETED)
+        """The objects whose data outside etcd would or could be deleted."""
+        return self.unprevented(EffectCode.VOLUME_DELETED, EffectCode.RESOURCE_DELETED, EffectCode.VOLUME_ENDANGERED)
 
     @property
     def destroyed_digest(self) -> str:

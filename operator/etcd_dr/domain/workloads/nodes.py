@@ -1,8 +1,12 @@
-"""Makes the restored Nodes match the machines. A restore does not bring back a machine, and does not remove one."""
+"""Keeps the Nodes that have joined, and finds those that are lost.
+
+A restore neither brings back a machine nor removes one. If a Node is forgotten, an autoscaler terminates its machine,
+and another Node gets its pod range. A control-plane Node registers again without the taint that protects its keys.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from uuid import NAMESPACE_OID, uuid5
 
@@ -20,16 +24,22 @@ from etcd_dr.domain.objects.stored import (
     LABELS,
     METADATA,
     NAME,
+    OWNERS,
     SPEC,
     STATUS,
     UID,
+    OwnerReference,
     StoredObject,
 )
 from etcd_dr.domain.workloads.impact import EffectCode
-from etcd_dr.domain.workloads.pods import PodChanges, move_pods, stop_newer_stateful_pods
+from etcd_dr.domain.workloads.pods import condition_status
 from etcd_dr.domain.workloads.states import ClusterStates, Edit, Effect, ObjectName, RuleResults
 
-_POD_RANGES = (ObjectField(1, "podCIDR"), ObjectField(7, "podCIDRs"))
+_POD_RANGE = (SPEC, ObjectField(1, "podCIDR"))
+_POD_RANGES = (SPEC, ObjectField(7, "podCIDRs"))
+_PROVIDER_ID = (SPEC, ObjectField(3, "providerID"))
+_CORDON = (SPEC, ObjectField(4, "unschedulable"))
+_DEFINED_VERSIONS = (SPEC, ObjectField(7, "versions"), NAME)
 _TAINTS = (SPEC, ObjectField(5, "taints"))
 _TAINT_KEY = ObjectField(1, "key")
 _CONDITIONS = (STATUS, ObjectField(4, "conditions"))
@@ -38,54 +48,91 @@ _ROLES = {CONTROL_PLANE_LABEL, "node-role.kubernetes.io/master"}
 _Network = IPv4Network | IPv6Network
 
 
-def check_nodes(states: ClusterStates, pods: PodChanges, *, deleted_nodes: Collection[str]) -> RuleResults:
+class LostNodes:
+    """The Nodes of the restore point whose machines were removed or down in the newer state.
+
+    Attributes:
+        schedulable_labels: The labels of each of them that the restored data shows as ready. The scheduler uses such a
+            Node until Kubernetes notices that it is lost.
+    """
+
+    def __init__(self, states: ClusterStates, *, deleted_nodes: Collection[str]) -> None:
+        self._states = states
+        self.names: set[str] = set()
+        self.schedulable_labels: list[Mapping[str, str]] = []
+        for name, before, after in states.changes("nodes"):
+            if before is None or (after is not None and not _is_down(after)):
+                continue
+            self.names.add(name.name)
+            if not _is_down(before) and name.name not in deleted_nodes:
+                self.schedulable_labels.append(before.labels)
+
+    def is_up(self, name: str) -> bool:
+        node = self._states.after(ObjectName("nodes", "", name))
+        return node is not None and not _is_down(node)
+
+
+def check_nodes(states: ClusterStates, *, deleted_nodes: Collection[str]) -> RuleResults:
     """`deleted_nodes` are the removed Nodes that the user does not want back."""
-    joined: dict[str, StoredObject] = {}
-    gone = set()
-    down = set()
+    removed: dict[ObjectName, StoredObject] = {}
     taken_ranges: set[_Network] = set()
     for name, before, after in states.changes("nodes"):
-        if before is not None and (after is None or after.uid != before.uid):
-            gone.add(name.name)
+        is_same_node = before is not None and after is not None and before.uid == after.uid
         if after is None or after.is_terminating:
-            continue
-        if before is None or after.uid != before.uid or _pod_ranges(after) != _pod_ranges(before):
-            joined[name.name] = after
+            if before is not None and not is_same_node:
+                removed[name] = before
+        elif before is None or not is_same_node:
             taken_ranges |= _pod_ranges(after)
-            yield Effect(EffectCode.NODE_FORGOTTEN, name, is_prevented=True)
-            yield Edit(name, _with_marks_of(before, after), "keep it with its labels, taints and pod ranges")
-        elif (with_role := _with_role_of(after, before)) is not before:
-            yield Effect(EffectCode.NODE_LOSES_ROLE, name, is_prevented=True)
-            yield Edit(name, with_role, "keep its control-plane role and taints")
-        elif _is_unreachable(after) and not _is_unreachable(before):
-            down.add(name.name)
-            yield _mark_unreachable(name, before, ())
-    yield from _keep_related_objects(states, list(joined.values()))
+            yield from _keep_node(name, _with_marks_of(before, after), states)
+        else:
+            with_role = _with_role_of(after, before)
+            edited = _with_ranges_of(after, with_role)
+            if with_role is not before:
+                yield Effect(EffectCode.NODE_LOSES_ROLE, name, is_prevented=True)
+            if edited is not with_role:
+                taken_ranges |= _pod_ranges(after)
+                yield Effect(EffectCode.NODE_FORGOTTEN, name, is_prevented=True)
+            if edited is not before:
+                yield Edit(name, edited, "keep the role and the pod ranges that it received later")
 
-    for name in (ObjectName("nodes", "", node) for node in sorted(gone - joined.keys())):
+    for name, node in removed.items():
         yield Effect(EffectCode.NODE_RETURNS, name, is_prevented=name.name in deleted_nodes)
         if name.name in deleted_nodes:
             yield Edit(name, None, "delete it, as confirmed")
-        elif (node := states.before(name)) is not None:
-            yield _mark_unreachable(name, node, taken_ranges)
-    yield from move_pods(states, pods, joined_nodes=joined, gone_nodes=gone | down)
-    yield from stop_newer_stateful_pods(states, pods, gone_nodes=gone | down)
+        elif any(own.overlaps(taken) for own in _pod_ranges(node) for taken in taken_ranges):
+            body = node.body.without(*_POD_RANGE).without(*_POD_RANGES)
+            yield Edit(name, node.with_body(body), "release its pod ranges, which a newer Node uses")
 
 
-def _is_unreachable(node: StoredObject) -> bool:
-    return UNREACHABLE_TAINT in node.body.texts(*_TAINTS, _TAINT_KEY)
+def _is_down(node: StoredObject) -> bool:
+    is_unreachable = UNREACHABLE_TAINT in node.body.texts(*_TAINTS, _TAINT_KEY)
+    is_unready = condition_status(node.body, _CONDITIONS, "Ready") in ("False", "Unknown")
+    return is_unreachable or is_unready or node.is_terminating
 
 
 def _pod_ranges(node: StoredObject) -> set[_Network]:
-    return {ip_network(text, strict=False) for field in _POD_RANGES for text in node.body.texts(SPEC, field) if text}
+    texts = (*node.body.texts(*_POD_RANGE), *node.body.texts(*_POD_RANGES))
+    return {ip_network(text, strict=False) for text in texts if text}
+
+
+def _with_ranges_of(source: StoredObject, node: StoredObject) -> StoredObject:
+    """Add the pod ranges that were assigned later. If there are none, return `node` itself."""
+    if _pod_ranges(node) or not _pod_ranges(source):
+        return node
+    body = node.body.with_value(*_POD_RANGE, value=source.body.text(*_POD_RANGE))
+    return node.with_body(body.with_value(*_POD_RANGES, value=list(source.body.texts(*_POD_RANGES))))
 
 
 def _with_marks_of(old: StoredObject | None, node: StoredObject) -> StoredObject:
-    """Add the labels and taints that a Node has lost by registering again."""
+    """Give a Node that has registered again the labels, taints and cordon of its predecessor."""
     if old is None:
         return node
+    own_keys = (*CONDITION_TAINTS, *_ROLES)
+    body = node.body.without(*_TAINTS, predicate=lambda taint: not taint.text(_TAINT_KEY).startswith(own_keys))
+    if not old.body.is_true(*_CORDON):
+        body = body.without(*_CORDON)
     taints = [taint for taint in old.body.parts(*_TAINTS) if not taint.text(_TAINT_KEY).startswith(CONDITION_TAINTS)]
-    return _with_marks(node, old.labels, taints)
+    return _with_marks(node.with_body(body), old.labels, taints)
 
 
 def _with_role_of(source: StoredObject, node: StoredObject) -> StoredObject:
@@ -108,48 +155,49 @@ def _with_marks(node: StoredObject, labels: Mapping[str, str], taints: Sequence[
     return node.with_body(body.with_value(*_TAINTS, value=all_taints))
 
 
-def _keep_related_objects(states: ClusterStates, nodes: Sequence[StoredObject]) -> Iterator[Edit]:
-    """Keep the CSINodes, and the owners without which the garbage collector would delete the Nodes."""
-    for name in (ObjectName("csinodes", "", node.name) for node in nodes):
-        if states.has_changed(name) and (csi_node := states.after(name)) is not None:
-            yield Edit(name, csi_node, "keep it with its Node")
-    owners = [owner for node in nodes for owner in node.owners]
-    kept = set()
-    while owners:
-        owner = owners.pop()
-        for resource in (resource for resource in states.resources if resource.partition(".")[2] == owner.group):
-            name = ObjectName(resource, "", owner.name)
-            if name in kept or not states.has_changed(name):
-                continue
-            before, after = states.before(name), states.after(name)
-            if after is not None and after.uid == owner.uid and (before is None or before.uid != owner.uid):
-                kept.add(name)
-                owners += after.owners
-                yield Edit(name, after, "keep it, because a Node depends on it")
+def _keep_node(name: ObjectName, node: StoredObject, states: ClusterStates) -> RuleResults:
+    """Keep a Node, its CSINode and its direct owners. The owners of those can be settings that the user wants undone."""
+    kept_uids = set()
+    for owner in node.owners:
+        if (match := _find_new_owner(owner, states)) is not None:
+            kept_uids.add(owner.uid)
+            yield Edit(match[0], _without_missing_owners(match[1], states), "keep it, because it owns a kept Node")
+    csi_name = ObjectName("csinodes", "", name.name)
+    if states.has_changed(csi_name) and (csi_node := states.after(csi_name)) is not None:
+        yield Edit(csi_name, csi_node, "keep it with its Node")
+    yield Effect(EffectCode.NODE_FORGOTTEN, name, is_prevented=True)
+    yield Edit(name, _without_missing_owners(node, states, kept_uids), "keep it with its labels, taints and pod ranges")
 
 
-def _mark_unreachable(name: ObjectName, node: StoredObject, taken_ranges: Collection[_Network]) -> Edit:
-    """Keep the scheduler away from a lost machine. Kubernetes reverts this as soon as the Node's kubelet reports."""
-    conditions = [
-        condition.with_value(ObjectField(2, "status"), value="Unknown").content
-        for condition in node.body.parts(*_CONDITIONS)
-        if condition.text(ObjectField(1, "type")) == "Ready"
-    ]
-    taint = node.body.empty().with_value(_TAINT_KEY, value=UNREACHABLE_TAINT)
-    taint = taint.with_value(ObjectField(3, "effect"), value="NoSchedule")
-    body = _with_marks(node, {}, [taint]).body.with_value(*_CONDITIONS, value=conditions)
-    description = "mark it as unreachable"
-    if any(own.overlaps(taken) for own in _pod_ranges(node) for taken in taken_ranges):
-        for field in _POD_RANGES:
-            body = body.without(SPEC, field)
-        description += ", and release its pod ranges, which a newer Node uses"
-    return Edit(name, node.with_body(body), description)
+def _find_new_owner(owner: OwnerReference, states: ClusterStates) -> tuple[ObjectName, StoredObject] | None:
+    """Return a custom resource that was created later, if the restored definition has the version that it is stored in."""
+    for resource in states.resources:
+        name = ObjectName(resource, "", owner.name)
+        if not name.is_custom or not name.is_in_group(owner.group) or states.existed(name):
+            continue
+        stored = states.after(name)
+        definition = states.before(ObjectName("customresourcedefinitions", "", resource))
+        if stored is None or stored.uid != owner.uid or definition is None:
+            continue
+        if stored.api_version.rpartition("/")[2] in definition.body.texts(*_DEFINED_VERSIONS):
+            return name, stored
+    return None
+
+
+def _without_missing_owners(
+    stored: StoredObject, states: ClusterStates, kept_uids: Collection[str] = ()
+) -> StoredObject:
+    """The garbage collector would delete an object whose owners are missing."""
+    uids = {owner.uid for owner in stored.owners if owner.uid in kept_uids or states.find_owner(owner, "") is not None}
+    body = stored.body.without(METADATA, OWNERS, predicate=lambda owner: owner.text(ObjectField(4, "uid")) not in uids)
+    return stored.with_body(body)
 
 
 def add_control_plane_nodes(states: ClusterStates, machines: Sequence[MachineName]) -> RuleResults:
     """Create the Node of each control-plane machine that no state knows. Its kubelet would register it without a role.
 
-    Another machine's Node serves as the model, and shows that Nodes are named like the machines.
+    Another machine's Node serves as the model, and shows that Nodes are named like the machines. A cloud controller
+    initializes only a Node that its kubelet has created, so in such a cluster, the Node is only named.
     """
     names = {ObjectName("nodes", "", machine.name): machine for machine in machines}
     missing = [name for name in names if not states.existed(name) and not states.has_changed(name)]
@@ -160,6 +208,9 @@ def add_control_plane_nodes(states: ClusterStates, machines: Sequence[MachineNam
     addresses = {address for node in known if node is not None for address in node.body.texts(*_ADDRESSES)}
     annotations = {key: value for key, value in model.annotations.items() if key.startswith("kubeadm.")}
     for name in (name for name in missing if addresses.isdisjoint(names[name].addresses)):
+        if model.body.text(*_PROVIDER_ID):
+            yield Effect(EffectCode.NODE_LOSES_ROLE, name)
+            continue
         body = (
             model.body.empty()
             .with_empty(METADATA)

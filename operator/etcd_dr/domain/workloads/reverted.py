@@ -11,30 +11,11 @@ from etcd_dr.domain.objects.stored import ANNOTATIONS, METADATA, SPEC, StoredObj
 from etcd_dr.domain.workloads.deletions import has_finalizers
 from etcd_dr.domain.workloads.impact import EffectCode
 from etcd_dr.domain.workloads.jobs import CRON_JOB_SUSPEND, JOB_SUSPEND
-from etcd_dr.domain.workloads.pods import PodChanges, has_volumes, images_of
-from etcd_dr.domain.workloads.states import ClusterStates, Effect, ObjectName
+from etcd_dr.domain.workloads.pods import TEMPLATE, PodChanges, has_volumes, images_of
+from etcd_dr.domain.workloads.states import ROUTINE_RESOURCES, ClusterStates, Effect, ObjectName
 from etcd_dr.domain.workloads.volumes import CLAIM_TEMPLATES, REPLICAS
 
-ROUTINE_RESOURCES = frozenset(
-    [
-        "certificatesigningrequests",
-        "controllerrevisions",
-        "csinodes",
-        "csistoragecapacities",
-        "endpoints",
-        "endpointslices",
-        "events",
-        "ipaddresses",
-        "leases",
-        "nodes",
-        "pods",
-        "replicasets",
-        "volumeattachments",
-    ]
-)
-"""The resources that Kubernetes itself keeps changing."""
 _WITH_OWN_RULE = {"persistentvolumeclaims", "persistentvolumes", "secrets"}
-_TEMPLATE = (SPEC, ObjectField(3, "template"))
 _CONFIG_CHECKSUM = "etcd-dr/config"
 """The annotation that the chart sets on the operator's pods."""
 _SUSPEND_FIELDS = {"jobs": [JOB_SUSPEND], "cronjobs": [CRON_JOB_SUSPEND], "deployments": [ObjectField(7, "paused")]}
@@ -51,7 +32,7 @@ def check_stateful_workloads(states: ClusterStates, pods: PodChanges) -> Iterato
         for name, before, after in states.changes(resource):
             if before is None or after is None:
                 continue
-            old, new = (next(workload.body.parts(*_TEMPLATE), ObjectBody({})) for workload in (before, after))
+            old, new = (next(workload.body.parts(*TEMPLATE), ObjectBody({})) for workload in (before, after))
             has_claims = is_stateful and before.body.has(*CLAIM_TEMPLATES)
             if not has_claims and not has_volumes(old, counts_host_paths=is_stateful):
                 continue
@@ -84,7 +65,7 @@ def check_operator(states: ClusterStates) -> Iterator[Effect]:
 
 
 def _operator_settings(deployment: StoredObject | None) -> tuple[str, ...]:
-    for template in deployment.body.parts(*_TEMPLATE) if deployment is not None else ():
+    for template in deployment.body.parts(*TEMPLATE) if deployment is not None else ():
         if checksum := template.entries(METADATA, ANNOTATIONS).get(_CONFIG_CHECKSUM):
             return checksum, *images_of(template).values()
     return ()
@@ -109,7 +90,7 @@ def _check_modified(name: ObjectName, before: StoredObject, after: StoredObject)
         if name.is_custom and not completion_evidence(before):
             yield Effect(EffectCode.WORK_MAY_REPEAT, name, "it has finished since")
         if not name.is_custom:
-            return  # `check_jobs` keeps a finished Job.
+            return  # `check_jobs` reports a finished Job.
     for field in _CUSTOM_SUSPEND_FIELDS if name.is_custom else _SUSPEND_FIELDS.get(name.resource, ()):
         if (was_set := before.body.is_true(SPEC, field)) != after.body.is_true(SPEC, field):
             yield Effect(EffectCode.SUSPENSION_REVERTED, name, f"{field.name} becomes {str(was_set).lower()}")

@@ -3,15 +3,34 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import NamedTuple
 
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.object_keys import ClusterKeys
-from etcd_dr.domain.objects.stored import StoredObject, read_object
+from etcd_dr.domain.object_keys import ClusterKeys, is_built_in_group
+from etcd_dr.domain.objects.stored import OwnerReference, StoredObject, read_object
 from etcd_dr.domain.workloads.impact import EffectCode
+
+ROUTINE_RESOURCES = frozenset(
+    [
+        "certificatesigningrequests",
+        "controllerrevisions",
+        "csinodes",
+        "csistoragecapacities",
+        "endpoints",
+        "endpointslices",
+        "events",
+        "ipaddresses",
+        "leases",
+        "nodes",
+        "pods",
+        "replicasets",
+        "volumeattachments",
+    ]
+)
+"""The resources that Kubernetes itself keeps changing."""
 
 
 class ObjectName(NamedTuple):
@@ -32,9 +51,13 @@ class ObjectName(NamedTuple):
     def is_custom(self) -> bool:
         return "." in self.resource
 
+    def is_in_group(self, group: str) -> bool:
+        """The key of a built-in object does not contain its API group."""
+        return self.resource.partition(".")[2] == ("" if is_built_in_group(group) else group)
+
 
 class Effect(NamedTuple):
-    """`is_prevented` is true if the rule also yields the edits that prevent the effect."""
+    """`is_prevented` is true if the restore prevents the effect, normally through the edits of the same rule."""
 
     code: EffectCode
     subject: ObjectName
@@ -62,12 +85,19 @@ class ComparedRecords:
         newer: The records of the newer state that have changed, or None if there is no such state.
         changed: The keys that were created, modified or deleted.
         is_current: Whether the newer state is that of a running cluster, so that nothing else can have happened.
+        diverged_before: The time of the restore point, if the other state was restored from an earlier one.
+        find_restored: Returns all records of the restore point whose keys end with a name, including unselected ones.
     """
 
     restored: Mapping[bytes, KeyVersion]
     newer: Mapping[bytes, KeyVersion] | None = None
     changed: Collection[bytes] = field(default_factory=frozenset)
     is_current: bool = False
+    diverged_before: datetime | None = None
+    find_restored: Callable[[str], Mapping[bytes, KeyVersion]] = lambda _: {}
+
+    def without_newer_state(self) -> ComparedRecords:
+        return ComparedRecords(self.restored, find_restored=self.find_restored)
 
 
 class Change(NamedTuple):
@@ -83,21 +113,34 @@ class Change(NamedTuple):
 class ClusterStates:
     """The objects of one Kubernetes cluster. They are decoded on each access, because they may not fit into memory.
 
-    An object that cannot be decoded is treated as absent, and is added to `unreadable`.
+    An object that cannot be decoded is treated as absent, and is added to `unreadable`. If the other state does not
+    continue from the restore point, only the objects that were created or modified after that point count as changed.
     """
 
     def __init__(self, records: ComparedRecords, keys: ClusterKeys, *, now: datetime) -> None:
         self.now = now
-        self.is_current = records.is_current
+        self.is_current = records.is_current and records.diverged_before is None
         self.unreadable: set[ObjectName] = set()
         self._restored = records.restored
         self._newer = records.newer if records.newer is not None else {}
         self._changed = records.changed
+        self._find_restored = records.find_restored
         self._cluster_keys = keys
         self._keys: dict[str, dict[ObjectName, bytes]] = defaultdict(dict)
         for key in sorted({*records.restored, *records.changed}):
             if (name := ObjectName.of_key(key, keys)) is not None:
                 self._keys[name.resource][name] = key
+        if (time := records.diverged_before) is not None:
+            self._changed = {key for key in records.changed if self._is_later(key, time)}
+
+    def _is_later(self, key: bytes, time: datetime) -> bool:
+        """An object that the other state lacks may not have been deleted, but never have existed there."""
+        old, new = (self._read(key, records) for records in (self._restored, self._newer))
+        if new is None:
+            return False
+        if old is not None and old.uid == new.uid:
+            return new.generation >= old.generation
+        return new.created_at is None or new.created_at >= time
 
     @property
     def resources(self) -> list[str]:
@@ -114,8 +157,9 @@ class ClusterStates:
     def has_changed(self, name: ObjectName) -> bool:
         return self.key_of(name) in self._changed
 
-    def was_deleted(self, name: ObjectName) -> bool:
-        return self.has_changed(name) and self.key_of(name) not in self._newer
+    def newer_record(self, name: ObjectName) -> KeyVersion | None:
+        """Return the record of an object that was created or modified, even if it is unreadable."""
+        return self._newer.get(self.key_of(name)) if self.has_changed(name) else None
 
     def restored_names(self, resource: str) -> list[ObjectName]:
         return [name for name, key in self._keys[resource].items() if key in self._restored]
@@ -130,6 +174,21 @@ class ClusterStates:
         """Return the last known version, which is that of the restore point if there is no newer state."""
         return self._decode(name, self._newer if self.has_changed(name) else self._restored)
 
+    def find_owner(self, owner: OwnerReference, namespace: str) -> tuple[ObjectName, StoredObject] | None:
+        """Return an owner at the restore point. If it is encrypted, only its name and API group are compared."""
+        records = self._find_restored(owner.name)
+        unreadable = None
+        for key in records:
+            name = ObjectName.of_key(key, self._cluster_keys)
+            if name is None or name.namespace not in (namespace, "") or not name.is_in_group(owner.group):
+                continue
+            stored = self._read(key, records)
+            if stored is not None and stored.uid == owner.uid:
+                return name, stored
+            if stored is not None and stored.encrypted:
+                unreadable = (name, stored)
+        return unreadable
+
     def restored(self, resource: str) -> Iterator[tuple[ObjectName, StoredObject]]:
         return ((name, stored) for name in self.restored_names(resource) if (stored := self.before(name)))
 
@@ -143,8 +202,11 @@ class ClusterStates:
         key = self.key_of(name)
         if key not in records:
             return None
-        stored = read_object(key, records[key].value or b"", keys=self._cluster_keys)
+        stored = self._read(key, records)
         if stored is None or stored.encrypted:
             self.unreadable.add(name)
             return None
         return stored
+
+    def _read(self, key: bytes, records: Mapping[bytes, KeyVersion]) -> StoredObject | None:
+        return read_object(key, records[key].value or b"", keys=self._cluster_keys) if key in records else None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 
 from etcd_dr.domain.stale_state import delete_nodes_hint
@@ -11,21 +11,27 @@ from etcd_dr.domain.text import escape_unprintable, format_count
 from etcd_dr.domain.workloads.impact import AffectedObject, EffectCode, EffectGroup, WorkloadImpact
 from etcd_dr.hints import ShellCommand, hint
 
-_MAX_GROUPS = 10
+_MAX_GROUPS = 12
 _MAX_NAMES = 3
 _MAX_RESOURCES = 5
 _NAMES_PER_COMMAND = 50
 _TITLES: Mapping[str, str] = {
     EffectCode.VOLUME_DELETED: "DATA IS DELETED",
     EffectCode.RESOURCE_DELETED: "DELETED, although in use again",
+    EffectCode.VOLUME_ENDANGERED: "DATA MAY BE DELETED",
+    EffectCode.VOLUME_REUSED: "Used later, but available to any claim with its data",
     EffectCode.VOLUME_UNPROTECTED: "No longer protected from deletion",
     EffectCode.DELETION_RESUMES: "Deletion resumes",
     EffectCode.UNREADABLE: "Unknown, because encrypted or unreadable",
     EffectCode.WORK_REPEATS: "Finished, but runs again",
     EffectCode.WORK_MAY_REPEAT: "May run again",
+    EffectCode.RESULT_REVERTED: "Not repeated, but these changes from the time of its run are reverted",
     EffectCode.DOWNGRADED: "Downgraded on newer data",
     EffectCode.SCALED_DOWN: "Scaled down",
     EffectCode.POD_OVERLAPS: "Starts while its newer pod still runs",
+    EffectCode.VOLUME_ATTACHED: "Stays attached to a machine without Kubernetes knowing it",
+    EffectCode.WEBHOOK_STRANDED: "Rejects requests until its pods have left a lost Node",
+    EffectCode.POD_STRANDED: "Has pods on a lost Node",
     EffectCode.NODE_FORGOTTEN: "Joined later, and forgotten",
     EffectCode.NODE_LOSES_ROLE: "Loses its control-plane role",
     EffectCode.NODE_RETURNS: "Removed later, but returns",
@@ -38,19 +44,30 @@ _TITLES: Mapping[str, str] = {
 }
 _PREVENTED_TITLES: Mapping[str, str] = {
     EffectCode.VOLUME_DELETED: "Set to Retain, so that its data is not deleted",
+    EffectCode.VOLUME_REUSED: "Used later, and reserved so that no other claim gets its data",
     EffectCode.VOLUME_UNPROTECTED: "Set to Retain",
     EffectCode.WORK_REPEATS: "Kept as finished",
-    EffectCode.POD_OVERLAPS: "Restarts after its newer pod has stopped",
+    EffectCode.POD_OVERLAPS: "Waits until its newer pod has stopped",
+    EffectCode.POD_STRANDED: "Evicted from a lost Node as soon as Kubernetes finds it unreachable",
     EffectCode.NODE_FORGOTTEN: "Joined later, and kept (its pods restart)",
     EffectCode.NODE_LOSES_ROLE: "Keeps its control-plane role",
     EffectCode.NODE_RETURNS: "Removed later, and stays deleted",
 }
 _SHORT_NAMES = {"persistentvolumes": "pv", "persistentvolumeclaims": "pvc"}
 _FORGOTTEN = (EffectCode.VOLUME_FORGOTTEN, EffectCode.SECRET_FORGOTTEN, EffectCode.FINALIZER_FORGOTTEN)
-_AVOID_DOWNGRADE = (
-    "To avoid the downgrade, choose a later restore point, or stop the kubelet on its workers until you have set the "
-    "newer image again. See `etcd-dr docs workloads/avoid-a-downgrade`."
-)
+_REMEDIES: Mapping[str, str] = {
+    EffectCode.VOLUME_ENDANGERED: "To let etcd-dr check, set control_plane_files.encryption_config.",
+    EffectCode.RESULT_REVERTED: "If the run made them, start it again afterward. See `etcd-dr docs workloads/jobs`.",
+    EffectCode.DOWNGRADED: (
+        "To avoid the downgrade, choose a later restore point, or stop the kubelet on its workers until you have set "
+        "the newer image again. See `etcd-dr docs workloads/avoid-a-downgrade`."
+    ),
+    EffectCode.POD_OVERLAPS: "To avoid two writers, stop the newer pods first. See `etcd-dr docs workloads/pods`.",
+    EffectCode.VOLUME_ATTACHED: "If its pod cannot start afterward, detach the disk at your storage provider.",
+    EffectCode.WEBHOOK_STRANDED: "If it blocks the pods that it needs, set its failurePolicy to Ignore afterward.",
+    EffectCode.POD_STRANDED: "If the machine is permanently gone, delete its Node afterward.",
+    EffectCode.NODE_LOSES_ROLE: "Restart its kubelet afterward, then label and taint the Node.",
+}
 
 
 def heading(impact: WorkloadImpact) -> str:
@@ -58,14 +75,16 @@ def heading(impact: WorkloadImpact) -> str:
 
 
 def summary_lines(impact: WorkloadImpact, *, is_complete: bool = False) -> list[str]:
-    """Return about ten lines, or none if nothing matters."""
+    """Return a short list, or none if nothing matters."""
     shown = impact.effects if is_complete else impact.effects[:_MAX_GROUPS]
     lines = []
     for group in shown:
         names = format_objects(group.objects, count=group.count, limit=group.count if is_complete else _MAX_NAMES)
-        lines.append(hint(f"{_title(group)}: {names}", _AVOID_DOWNGRADE * (group.code == EffectCode.DOWNGRADED)))
+        lines.append(hint(f"{_title(group)}: {names}", _remedy(group)))
     if omitted := impact.effects[len(shown) :]:
         lines.append("; ".join(f"{_title(group)}: {format_count(group.count, 'object')}" for group in omitted))
+    if impact.edits:
+        lines.append(_describe_edits(impact.edits, is_complete=is_complete))
     if impact.other_changes and (impact.effects or is_complete):
         lines.append(_describe_other_changes(impact, limit=None if is_complete else _MAX_RESOURCES))
     return [*lines, *(note[:1].upper() + note[1:] for note in impact.notes)]
@@ -74,6 +93,18 @@ def summary_lines(impact: WorkloadImpact, *, is_complete: bool = False) -> list[
 def _title(group: EffectGroup) -> str:
     """Return the title. An unknown code from a newer release is returned unchanged."""
     return (_PREVENTED_TITLES if group.is_prevented else _TITLES).get(group.code, group.code)
+
+
+def _remedy(group: EffectGroup) -> str:
+    return "" if group.is_prevented else _REMEDIES.get(group.code, "")
+
+
+def _describe_edits(edits: Sequence[AffectedObject], *, is_complete: bool) -> str:
+    counts = Counter(edit.resource for edit in edits)
+    names = escape_unprintable(", ".join(f"{resource} ({count})" for resource, count in sorted(counts.items())))
+    if is_complete:
+        names = format_objects(edits, limit=len(edits))
+    return f"Edited in the restored data, unless you use --exact: {names}"
 
 
 def _describe_other_changes(impact: WorkloadImpact, *, limit: int | None) -> str:
@@ -131,9 +162,21 @@ def follow_up_tasks(impact: WorkloadImpact, *, source_flags: str) -> Iterator[st
         )
     if downgraded := impact.unprevented(EffectCode.DOWNGRADED):
         yield f"Check the downgraded workloads: {format_objects(downgraded)}."
+    if skipped := impact.unprevented(EffectCode.RESULT_REVERTED):
+        yield hint(
+            f"Check the results of the runs that were not repeated: {format_objects(skipped)}.",
+            "If a run made these changes, start it again. See `etcd-dr docs workloads/jobs`.",
+        )
+    if attached := impact.unprevented(EffectCode.VOLUME_ATTACHED):
+        yield hint(
+            f"Detach the disks that have moved, unless their pods run: {format_objects(attached)}.",
+            "See `etcd-dr docs workloads/volumes`.",
+        )
+    if nodes := impact.unprevented(EffectCode.NODE_LOSES_ROLE):
+        yield f"Label and taint these control-plane Nodes again: {format_objects(nodes)}."
     if retained := [edit.model_copy(update={"detail": ""}) for edit in impact.edits if edit.resource in _SHORT_NAMES]:
         yield hint(
-            f"Check the volumes that were set to Retain: {format_objects(retained)}.",
+            f"Check the volumes that were set to Retain or reserved: {format_objects(retained)}.",
             "If a volume is Released, bind it again or delete it. See `etcd-dr docs workloads/volumes`.",
         )
     if nodes := impact.unprevented(EffectCode.NODE_RETURNS):

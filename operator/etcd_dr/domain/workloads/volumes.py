@@ -1,4 +1,4 @@
-"""Keeps Kubernetes from deleting the data of a volume, and names the volumes that were created or deleted later.
+"""Protects the data of volumes, and names the volumes that were created, deleted or moved later.
 
 - A volume is protected even if its PersistentVolume is gone from the newer state, because its disk may have been kept.
 - A newer PersistentVolume is never copied. Without its claim, Kubernetes would reclaim it.
@@ -16,12 +16,17 @@ from etcd_dr.domain.workloads.states import ClusterStates, Edit, Effect, ObjectN
 
 CLAIM_TEMPLATES = (SPEC, ObjectField(4, "volumeClaimTemplates"))
 REPLICAS = (SPEC, ObjectField(1, "replicas"))
+_DELETING = ("Delete", "Recycle")
 _POLICY = (SPEC, ObjectField(5, "persistentVolumeReclaimPolicy"))
 _CLAIM = (SPEC, ObjectField(4, "claimRef"))
+_CLAIM_NAMESPACE = (*_CLAIM, ObjectField(2, "namespace"))
+_CLAIM_NAME = (*_CLAIM, ObjectField(3, "name"))
 _CLAIM_UID = (*_CLAIM, ObjectField(4, "uid"))
 _VOLUME_NAME = (SPEC, ObjectField(3, "volumeName"))
 _WHEN_SCALED = (SPEC, ObjectField(10, "persistentVolumeClaimRetentionPolicy"), ObjectField(2, "whenScaled"))
-_FIRST_ORDINAL = (SPEC, ObjectField(11, "ordinals"), ObjectField(1, "start"))
+FIRST_ORDINAL = (SPEC, ObjectField(11, "ordinals"), ObjectField(1, "start"))
+_ATTACHED_VOLUME = (SPEC, ObjectField(2, "source"), ObjectField(1, "persistentVolumeName"))
+_ATTACHED_NODE = (SPEC, ObjectField(3, "nodeName"))
 _ORDINAL_SUFFIX = re.compile(r"(.+)-([0-9]+)")
 _KeptOrdinals = dict[tuple[str, str], range]
 
@@ -29,18 +34,23 @@ _KeptOrdinals = dict[tuple[str, str], range]
 def check_volumes(states: ClusterStates, deletions: PendingDeletions) -> RuleResults:
     kept_ordinals = _find_kept_ordinals(states)
     for name, volume in states.restored("persistentvolumes"):
-        policy = volume.body.text(*_POLICY)
-        if policy not in ("Delete", "Recycle"):
-            continue
-        if cause := _deletion_cause(volume, states, deletions, kept_ordinals):
-            yield Effect(EffectCode.VOLUME_DELETED, name, cause, is_prevented=True)
-        elif cause := _later_protection(name, volume, states):
-            yield Effect(EffectCode.VOLUME_UNPROTECTED, name, cause, is_prevented=True)
-        else:
-            continue
-        retained = volume.with_body(volume.body.with_value(*_POLICY, value="Retain"))
-        yield Edit(name, retained, f"change the reclaim policy from {policy} to Retain")
-    yield from _check_encrypted_volumes(states, deletions)
+        body = volume.body
+        changes = []
+        policy = body.text(*_POLICY)
+        if policy in _DELETING and (effect := _find_danger(name, volume, states, deletions, kept_ordinals)):
+            yield effect
+            body = body.with_value(*_POLICY, value="Retain")
+            changes.append(f"change the reclaim policy from {policy} to Retain")
+        if (claim := _later_claim(name, volume, states)) is not None:
+            yield Effect(EffectCode.VOLUME_REUSED, name, f"claim {claim.namespace}/{claim.name}", is_prevented=True)
+            # Without a UID, the reference is a reservation. It does not make Kubernetes reclaim the volume.
+            body = body.with_empty(*_CLAIM).with_value(*_CLAIM_NAMESPACE, value=claim.namespace)
+            body = body.with_value(*_CLAIM_NAME, value=claim.name)
+            changes.append(f"reserve it for claim {claim.namespace}/{claim.name}")
+        if changes:
+            yield Edit(name, volume.with_body(body), ", and ".join(changes) + _describe_disk(volume))
+    yield from _check_unreadable_volumes(states, deletions)
+    yield from _check_attachments(states)
 
     for name, before, after in states.changes("persistentvolumes"):
         if after is not None and (before is None or before.uid != after.uid):
@@ -53,8 +63,21 @@ def check_volumes(states: ClusterStates, deletions: PendingDeletions) -> RuleRes
 
 
 def _claim_of(volume: StoredObject) -> ObjectName:
-    namespace = volume.body.text(*_CLAIM, ObjectField(2, "namespace"))
-    return ObjectName("persistentvolumeclaims", namespace, volume.body.text(*_CLAIM, ObjectField(3, "name")))
+    return ObjectName("persistentvolumeclaims", volume.body.text(*_CLAIM_NAMESPACE), volume.body.text(*_CLAIM_NAME))
+
+
+def _describe_disk(volume: StoredObject) -> str:
+    """Identify the disk, because a PersistentVolume that was being deleted still vanishes."""
+    source = (SPEC,) if volume.body.is_json else (SPEC, ObjectField(2, "persistentVolumeSource"))
+    handle = volume.body.text(*source, ObjectField(22, "csi"), ObjectField(2, "volumeHandle"))
+    return f"; its volume handle is {handle}" if handle else ""
+
+
+def _later_claim(name: ObjectName, volume: StoredObject, states: ClusterStates) -> ObjectName | None:
+    """Return the claim that has used a volume that was available to any claim at the restore point."""
+    if _claim_of(volume).name or not states.has_changed(name) or (newer := states.after(name)) is None:
+        return None
+    return _claim_of(newer) if newer.body.text(*_CLAIM_UID) else None
 
 
 def _describe_claim(volume: StoredObject) -> str:
@@ -68,17 +91,29 @@ def _find_kept_ordinals(states: ClusterStates) -> _KeptOrdinals:
     for name, stateful_set in states.restored("statefulsets"):
         body = stateful_set.body
         if body.text(*_WHEN_SCALED) == "Delete":
-            first = body.number(*_FIRST_ORDINAL)
+            first = body.number(*FIRST_ORDINAL)
             for template in body.texts(*CLAIM_TEMPLATES, METADATA, NAME):
                 ordinals[name.namespace, f"{template}-{name.name}"] = range(first, first + body.number(*REPLICAS))
     return ordinals
 
 
-def _deletion_cause(
+def _find_danger(
+    name: ObjectName,
+    volume: StoredObject,
+    states: ClusterStates,
+    deletions: PendingDeletions,
+    kept_ordinals: _KeptOrdinals,
+) -> Effect | None:
+    if cause := deletions.cause(name, volume) or _claim_deletion_cause(volume, states, deletions, kept_ordinals):
+        return Effect(EffectCode.VOLUME_DELETED, name, cause, is_prevented=True)
+    if cause := _later_protection(name, volume, states):
+        return Effect(EffectCode.VOLUME_UNPROTECTED, name, cause, is_prevented=True)
+    return None
+
+
+def _claim_deletion_cause(
     volume: StoredObject, states: ClusterStates, deletions: PendingDeletions, kept_ordinals: _KeptOrdinals
 ) -> str:
-    if volume.is_terminating:
-        return "it was being deleted"
     uid = volume.body.text(*_CLAIM_UID)
     if not uid:
         return ""
@@ -99,7 +134,7 @@ def _later_protection(name: ObjectName, volume: StoredObject, states: ClusterSta
     if states.has_changed(name):
         newer = states.after(name)
         if newer is None:
-            return ""
+            return "its newer version is unreadable" if name in states.unreadable else ""
         if newer.body.text(*_POLICY) == "Retain":
             return "it was set to Retain later"
         if newer.body.text(*_CLAIM_UID) != volume.body.text(*_CLAIM_UID):
@@ -110,9 +145,27 @@ def _later_protection(name: ObjectName, volume: StoredObject, states: ClusterSta
     return ""
 
 
-def _check_encrypted_volumes(states: ClusterStates, deletions: PendingDeletions) -> RuleResults:
-    encrypted = {name for name in states.unreadable if name.resource == "persistentvolumes"}
-    for claim_name, claim in states.restored("persistentvolumeclaims") if encrypted else ():
+def _check_unreadable_volumes(states: ClusterStates, deletions: PendingDeletions) -> RuleResults:
+    """Any change to an unreadable volume or its claim may have been a rescue, which the restore would undo."""
+    unreadable = {name for name in states.restored_names("persistentvolumes") if states.before(name) is None}
+    if not unreadable:
+        return
+    causes = {name: "it has changed, and is unreadable" for name in unreadable if states.has_changed(name)}
+    for claim_name in states.restored_names("persistentvolumeclaims"):
+        if (claim := states.before(claim_name)) is None:
+            if states.newer_record(claim_name) is not None:
+                causes[claim_name] = "it has changed, and is unreadable"
+            continue
         name = ObjectName("persistentvolumes", "", claim.body.text(*_VOLUME_NAME))
-        if name in encrypted and (cause := deletions.cause(claim_name, claim)):
-            yield Effect(EffectCode.VOLUME_DELETED, name, f"{cause}, and the reclaim policy is unreadable")
+        if name in unreadable and (cause := deletions.cause(claim_name, claim)):
+            causes[name] = f"{cause}, and the reclaim policy is unreadable"
+    yield from (Effect(EffectCode.VOLUME_ENDANGERED, name, cause) for name, cause in causes.items())
+
+
+def _check_attachments(states: ClusterStates) -> RuleResults:
+    """Kubernetes never detaches a disk whose VolumeAttachment it has forgotten."""
+    for _, before, after in states.changes("volumeattachments"):
+        if before is None and after is not None:
+            name = ObjectName("persistentvolumes", "", after.body.text(*_ATTACHED_VOLUME))
+            if states.existed(name):
+                yield Effect(EffectCode.VOLUME_ATTACHED, name, f"attached to {after.body.text(*_ATTACHED_NODE)}")

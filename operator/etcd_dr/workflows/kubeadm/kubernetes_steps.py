@@ -9,7 +9,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -37,6 +37,7 @@ from etcd_dr.workflows.kubeadm.api_server import (
     check_webhooks,
     open_api_server,
 )
+from etcd_dr.workflows.kubeadm.moved_webhooks import await_moved_webhooks
 from etcd_dr.workflows.kubeadm.webhook_steps import list_relaxed_webhooks
 from etcd_dr.workflows.kubeadm.worker_reports import HEARTBEAT_WAIT_SECONDS, await_workers, find_stranded_webhooks
 from etcd_dr.workflows.recovery.steps.execution import ConditionNotMet, RecoveryExecution
@@ -123,10 +124,14 @@ def verify_kubernetes(step: VerifyKubernetes, execution: RecoveryExecution) -> S
     earlier_facts = execution.facts_of(StartFirstApiServer) or {}
     if earlier_facts.get("pod_ran_at") or earlier_facts.get("pod_refused"):
         return {name: value for name, value in earlier_facts.items() if name.startswith("pod_") or name == "asked"}
-    return _query_any_api_server(step, execution, _run_test_pod)
+    moved = await_moved_webhooks(step.nodes[0], execution)
+    facts = _query_any_api_server(step, execution, partial(_run_test_pod, webhooks_down=moved.still_down))
+    return facts | ({"evicted_pods": moved.evicted_pods} if moved.evicted_pods else {})
 
 
-def _run_test_pod(poller: ApiServerPoller, *, avoids_stranded_webhooks: bool = True) -> StepFacts:
+def _run_test_pod(
+    poller: ApiServerPoller, *, avoids_stranded_webhooks: bool = True, webhooks_down: Sequence[str] = ()
+) -> StepFacts:
     execution = poller.execution
     name = f"etcd-dr-{execution.recovery_id.lower()}"
     limits = execution.limits
@@ -142,7 +147,7 @@ def _run_test_pod(poller: ApiServerPoller, *, avoids_stranded_webhooks: bool = T
             webhooks = find_stranded_webhooks(server, since=since, deadline=limits.change_deadline)
             stranded = [webhook.name for webhook in webhooks]
             checked_at = clock.monotonic()
-        trial = server.advance_trial(name, stranded=stranded, deadline=_ADMISSION_SECONDS)
+        trial = server.advance_trial(name, stranded=[*stranded, *webhooks_down], deadline=_ADMISSION_SECONDS)
         if trial.failure:
             last_failure = f"; the previous test pod failed on {trial.node} ({trial.failure})"
             execution.ports.pause(_FAILED_POD_PAUSE_SECONDS)

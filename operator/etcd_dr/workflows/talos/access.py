@@ -10,13 +10,17 @@ from pathlib import Path
 
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS
-from etcd_dr.domain.talos.node_state import DATABASE_FILE
+from etcd_dr.domain.talos.node_state import DATABASE_FILE, TalosReport
+from etcd_dr.domain.text import join_host_port
 from etcd_dr.errors import EtcdError, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.etcd import EtcdConnector
-from etcd_dr.ports.talos import TalosAdmin, TalosFleet
+from etcd_dr.ports.kubernetes import ApiAccess
+from etcd_dr.ports.talos import TalosAdmin, TalosFleet, TalosNode
 from etcd_dr.workflows.reconnect import repeat_if_dropped
 from etcd_dr.workflows.recovery.steps.execution import PlatformAccess, RecoveryExecution, RecoveryPorts, ResultT
+
+API_SERVER_PORT = 6443
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +48,19 @@ class TalosAccess(PlatformAccess):
     def read_database(self, node: str, write: Callable[[bytes], object], execution: RecoveryExecution) -> None:
         with open_talos_node(execution, node) as connection:
             _read_file(execution, connection, DATABASE_FILE, write)
+
+    def read_key_files(self, node: str, execution: RecoveryExecution) -> list[bytes]:
+        with open_talos_node(execution, node) as connection:
+            return [connection.machine_config(deadline=execution.limits.call_deadline)]
+
+    def api_access(self, node: str, ports: RecoveryPorts) -> ApiAccess:
+        with closing(self.fleet.open(node)) as connection:
+            return read_api_access(connection, deadline=ports.limits.call_deadline)
+
+
+def read_api_access(node: TalosNode, *, deadline: float) -> ApiAccess:
+    address = join_host_port(TalosReport(node.address).host, API_SERVER_PORT)
+    return ApiAccess(f"https://{address}", node.kubeconfig(deadline=deadline))
 
 
 def talos_access(ports: RecoveryPorts) -> TalosAccess:

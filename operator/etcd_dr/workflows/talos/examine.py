@@ -23,7 +23,7 @@ from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.talos import node_state as talos
 from etcd_dr.domain.talos.node_state import TalosReport
 from etcd_dr.domain.talos.observation import TalosObservation, with_health_check
-from etcd_dr.domain.text import format_timeout, join_host_port
+from etcd_dr.domain.text import format_timeout
 from etcd_dr.errors import (
     AccessDenied,
     EtcdDrError,
@@ -36,6 +36,7 @@ from etcd_dr.ports.context import Clock
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
 from etcd_dr.ports.talos import PortProbe, TalosFleet, TalosNode
 from etcd_dr.workflows.nodes.examine import GRACE_SECONDS, EtcdCheckOptions, EtcdCheckRunner
+from etcd_dr.workflows.talos.access import API_SERVER_PORT, read_api_access
 
 TalosQuery = Callable[[TalosNode, float], Any]
 """A function that queries a Talos node, given a timeout in seconds. It raises the same errors as `TalosNode`."""
@@ -44,7 +45,6 @@ _API_CALL_LOG_LINE = re.compile(r"(\d{4}/\S+ \S+ )?machined[ /]")
 _INITIAL_WAIT_FRACTION = 0.25  # Fraction of the deadline that other queries wait for the initial queries.
 _CONNECT_WAIT_FRACTION = 0.1  # Fraction of the deadline that the health check waits for the node connections.
 _HEALTH_GRACE_FRACTION = 0.2  # Fraction of the deadline by which the health check may overrun.
-_API_SERVER_PORT = 6443
 _TRUSTD_PORT = 50001
 _CONNECTION_ERROR_CODES = (MemberUnreachable.code, TlsRefused.code)
 _MAX_WORKER_NODES = 32
@@ -270,7 +270,7 @@ class _TalosNodeInspection:
         yield "trustd", lambda timeout: self.probe.is_open(self.host, _TRUSTD_PORT, deadline=timeout)
         yield (
             "kubernetes_authority",
-            lambda timeout: self.probe.authority(self.host, _API_SERVER_PORT, deadline=timeout),
+            lambda timeout: self.probe.authority(self.host, API_SERVER_PORT, deadline=timeout),
         )
 
     def _start_query(self, name: str, query: Callable[[float], Any]) -> None:
@@ -325,10 +325,8 @@ class _TalosClusterInspection:
         self, inspection: _TalosNodeInspection, open_api: Callable[[ApiAccess], ApiServer]
     ) -> ProbeResult[KubernetesStatus]:
         try:
-            kubeconfig = inspection.node.kubeconfig(deadline=inspection.remaining_seconds() / 2)
-            with closing(
-                open_api(ApiAccess(f"https://{join_host_port(inspection.host, _API_SERVER_PORT)}", kubeconfig))
-            ) as server:
+            access = read_api_access(inspection.node, deadline=inspection.remaining_seconds() / 2)
+            with closing(open_api(access)) as server:
                 return ProbeResult(server.nodes_and_requests(deadline=inspection.remaining_seconds() / 2))
         except EtcdDrError as error:
             return ProbeResult.failed(Failure.of(error))

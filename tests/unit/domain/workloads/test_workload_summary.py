@@ -20,7 +20,7 @@ EVERYTHING = impact_of(EffectCode, [f"name-{number}" for number in range(200)])
 def test_screen_is_short_and_the_report_is_complete():
     lines = summary_lines(EVERYTHING)
 
-    assert len(lines) == 12
+    assert len(lines) == 14
     assert lines[0].endswith("and 197 more")
     assert lines[-1].endswith("kind4 (4), others (6)")
     assert not any(code in line for code in EffectCode for line in lines)

@@ -27,6 +27,7 @@ from etcd_dr.domain.clients.impact import ClientImpact
 from etcd_dr.domain.records import canonical_json, invalid_record, parse_versioned
 from etcd_dr.domain.recovery.data_loss.losses import RecoveryRecord
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.workloads.expected import EXPECTED_WORKLOADS_FACT, ExpectedWorkloads
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.errors import JournalDamaged, ManifestInvalid, ManifestVersionUnknown
 from etcd_dr.hints import ShellCommand, hint
@@ -38,7 +39,8 @@ STALE_FACT = "is_stale"
 """Marks an `INTENT` entry that only invalidates a step's result. The step runs again later."""
 NAMELESS_DIGEST_FACT = "plan_digest_without_names"
 """The digest of the plan as a store has it if the names are withheld. It is recorded if it differs from the plan's."""
-_NAMING_FACTS: Mapping[str, type[WorkloadImpact | ClientImpact]] = {
+_NAMING_FACTS: Mapping[str, type[WorkloadImpact | ClientImpact | ExpectedWorkloads]] = {
+    EXPECTED_WORKLOADS_FACT: ExpectedWorkloads,
     "workloads": WorkloadImpact,
     "clients": ClientImpact,
 }

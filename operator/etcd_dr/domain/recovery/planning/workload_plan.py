@@ -176,7 +176,7 @@ def _subjects(objects: Iterable[AffectedObject]) -> set[tuple[str, ...]]:
 def _raise_if_any(destroyed: Sequence[AffectedObject], plan: Plan) -> None:
     if destroyed and DATA_DESTRUCTION_CHECK not in plan.ignored_checks:
         raise CheckFailed(
-            f"after the restore, Kubernetes would delete {format_count(len(destroyed), 'object')}, including any data "
+            f"after the restore, Kubernetes could delete {format_count(len(destroyed), 'object')}, including any data "
             "outside etcd",
             subject=f"check {DATA_DESTRUCTION_CHECK}",
             next_step=f"To keep {format_objects(destroyed)}, choose a restore point from before the deletion began. To "

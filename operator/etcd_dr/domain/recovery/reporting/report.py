@@ -1,7 +1,7 @@
 """Builds a recovery report and formats it as Markdown.
 
-- The report depends only on the plan and the journal, so it can be regenerated on any machine. The safety copies that
-  are made after the recovery are the exception, because they exist on only one machine.
+- The report depends only on the plan and the journal, so it can be regenerated on any machine. The state of the
+  workloads and the safety copies are the exceptions, because they follow the end of the recovery.
 - It shows the time from plan confirmation to two milestones: etcd passing verification, and Kubernetes running a pod.
   Both durations include interruptions and time spent waiting for the user.
 - A plan may restore quorum without recovering every member, so the report lists the members that still need recovery.
@@ -61,6 +61,8 @@ from etcd_dr.domain.recovery.steps import (
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.stale_state import delete_nodes_hint
 from etcd_dr.domain.text import escape_unprintable, format_count, format_timestamp
+from etcd_dr.domain.workloads import availability as availability_summary
+from etcd_dr.domain.workloads.availability import WorkloadAvailability
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.domain.workloads.summary import follow_up_tasks, markdown_section
 from etcd_dr.hints import ShellCommand, hint, hint_parts
@@ -79,6 +81,7 @@ _FACT_LABELS = {
     "pod_ran_at": "time when the test pod ran",
     "pod_refused": "test pod rejected",
     "pod_not_deleted": "test objects not deleted",
+    "evicted_pods": "pods evicted from lost Nodes",
     "not_asked": "not checked",
     "silent_nodes": "nodes that have not reported their status",
     "operator": "etcd-dr operator",
@@ -126,6 +129,7 @@ class RecoveryReport(RecoveryRecord):
     - `safety_snapshot` describes the snapshot of the discarded data, and is empty if none was taken.
     - `still_out` lists the members that a finished recovery did not restore.
     - `workloads` is None unless Kubernetes data was restored from a backup.
+    - `availability` is the state of the workloads after such a restore, if it had any that were available.
     - `clients` is None unless a restore has affected keys outside Kubernetes.
     - `afterwards` has the manual steps that this cluster needs, and `advice` has those that it may need.
     """
@@ -155,6 +159,7 @@ class RecoveryReport(RecoveryRecord):
     safety_copies: dict[str, str]
     still_out: tuple[str, ...] = ()
     workloads: WorkloadImpact | None = None
+    availability: WorkloadAvailability | None = None
     clients: ClientImpact | None = None
     afterwards: tuple[str, ...]
     advice: tuple[str, ...] = ()
@@ -265,6 +270,13 @@ def with_safety_copies(report: RecoveryReport, files: Iterable[PurePath]) -> Rec
     paths = {file.name: str(file) for file in files}
     copies = {node: paths[name] for node in report.set_aside if (name := safety_copy_name(node)) in paths}
     return report.model_copy(update={"safety_copies": report.safety_copies | copies})
+
+
+def with_availability(report: RecoveryReport, availability: WorkloadAvailability) -> RecoveryReport:
+    tasks = availability.next_steps()
+    if not availability.is_complete:
+        tasks.append(availability_summary.check_again_hint(report.recovery_id))
+    return report.model_copy(update={"availability": availability, "afterwards": (*report.afterwards, *tasks)})
 
 
 def _seconds_between(started_at: datetime | None, ended_at: datetime | None) -> float | None:
@@ -419,6 +431,7 @@ def report_markdown(report: RecoveryReport, complete_command: Callable[[str], st
         _format_table("## Safety copies", dict(report.safety_copies)),
         _format_list("## Remaining manual steps", report.afterwards, complete_command),
         _format_list("## General advice", report.advice, complete_command),
+        availability_summary.markdown_section(report.availability) if report.availability is not None else "",
         markdown_section(report.workloads) if report.workloads is not None else "",
         *(client_summary.markdown_sections(report.clients) if report.clients is not None else ()),
         "## Timeline\n\n| Time (UTC) | Event | Step | Seconds | Detail |\n| --- | --- | --- | ---: | --- |\n"

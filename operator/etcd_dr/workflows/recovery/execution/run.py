@@ -29,7 +29,13 @@ from etcd_dr.domain.recovery.execution.journal import (
     StepFacts,
 )
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.reporting.report import RecoveryReport, compose_report, report_markdown, with_safety_copies
+from etcd_dr.domain.recovery.reporting.report import (
+    RecoveryReport,
+    compose_report,
+    report_markdown,
+    with_availability,
+    with_safety_copies,
+)
 from etcd_dr.domain.recovery.steps import Disruption
 from etcd_dr.domain.text import escape_unprintable, format_count, format_timestamp
 from etcd_dr.errors import (
@@ -90,6 +96,7 @@ class RecoveryOutcome:
     report: RecoveryReport
     warnings: tuple[str, ...]
     lag: int
+    progress: JournalProgress = field(compare=False, repr=False)
     ports: RecoveryPorts | None = field(default=None, compare=False, repr=False)
 
 
@@ -158,7 +165,8 @@ def resume_recovery(
 def read_recovery_outcome(recovery_id: str, journal: JournalStore) -> RecoveryOutcome:
     plan = require_plan(recovery_id, journal)
     entries = journal.entries(recovery_id)
-    return RecoveryOutcome(plan, JournalProgress.of(entries).state, compose_report(plan, entries), (), journal.lag)
+    progress = JournalProgress.of(entries)
+    return RecoveryOutcome(plan, progress.state, compose_report(plan, entries), (), journal.lag, progress)
 
 
 def abort_recovery(
@@ -195,18 +203,19 @@ def abort_recovery(
         return run.finalize()
 
 
-def write_report(report: RecoveryReport, entries: Sequence[JournalEntry], execution: RecoveryExecution) -> None:
+def write_report(report: RecoveryReport, plan: Plan, entries: Sequence[JournalEntry], ports: RecoveryPorts) -> None:
     """Save the report of a journal, with a version for the stores that must not name objects and keys."""
-    plan = execution.plan
     nameless = compose_report(plan.without_names(), [entry.without_names() for entry in entries])
     nameless = nameless.replace(safety_copies=report.safety_copies)
-    complete = partial(execution.ports.complete_report_command, plan) if report.state == RecoveryState.FINISHED else str
+    if report.availability is not None:
+        nameless = with_availability(nameless, report.availability.without_names())
+    complete = partial(ports.complete_report_command, plan) if report.state == RecoveryState.FINISHED else str
     formats: dict[str, Callable[[RecoveryReport], str]] = {
         "report.json": lambda version: version.model_dump_json(indent=2),
         "report.md": lambda version: report_markdown(version, complete),
     }
     for name, render in formats.items():
-        execution.ports.journal.put_report(
+        ports.journal.put_report(
             plan.recovery_id, name, render(report).encode(), without_names=render(nameless).encode()
         )
 
@@ -484,7 +493,7 @@ class _RecoveryRun:
         report = compose_report(execution.plan, execution.recorder.entries)
         copies = execution.workspace.directory / COPIES_DIRECTORY
         report = with_safety_copies(report, (copies / name for name in execution.workspace.names(copies)))
-        write_report(report, execution.recorder.entries, execution)
+        write_report(report, execution.plan, execution.recorder.entries, execution.ports)
         # Delete the unencrypted working databases. Safety copies are kept.
         for name in ("built",) if self._must_keep_source() else ("source", "built"):
             execution.workspace.discard(execution.workspace.directory / name)
@@ -502,8 +511,8 @@ class _RecoveryRun:
                 "The "
                 "journal on this machine is complete."
             )
-        state = execution.recorder.progress.state
-        return RecoveryOutcome(execution.plan, state, report, tuple(warnings), lag, execution.ports)
+        progress = execution.recorder.progress
+        return RecoveryOutcome(execution.plan, progress.state, report, tuple(warnings), lag, progress, execution.ports)
 
     def _must_keep_source(self) -> bool:
         """Return whether the local copy of the source database must be kept.

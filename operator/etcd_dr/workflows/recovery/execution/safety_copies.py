@@ -63,7 +63,7 @@ def copy_old_data(outcome: RecoveryOutcome, *, is_retry: bool = False) -> Recove
         warnings = [_describe_failure(names, problem, outcome) for problem, names in nodes_by_problem.items()]
         if files:
             try:
-                write_report(report, ports.journal.entries(plan.recovery_id), execution)
+                write_report(report, plan, ports.journal.entries(plan.recovery_id), ports)
             except EtcdDrError as error:
                 warnings.append(f"The saved report may not list the safety copies: {error.message}")
     return replace(outcome, report=report, warnings=(*outcome.warnings, *warnings))

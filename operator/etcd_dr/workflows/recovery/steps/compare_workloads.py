@@ -6,10 +6,11 @@ a note, because it must not prevent the recovery.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from datetime import datetime
+from functools import cache
 
 from etcd_dr.boltdb.live_index import LiveRecordMap
 from etcd_dr.domain.clients.impact import ClientImpact
@@ -20,12 +21,15 @@ from etcd_dr.domain.recovery.checks.disk_budget import MARGIN_BYTES
 from etcd_dr.domain.recovery.data_loss.discarded_writes import DiscardedWrites, summarize_discarded_writes
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.workload_plan import can_compare_after_stop
-from etcd_dr.domain.recovery.steps import ProtectWorkloads
+from etcd_dr.domain.recovery.steps import FetchSnapshot, ProtectWorkloads
 from etcd_dr.domain.text import escape_unprintable, format_duration, format_timestamp
 from etcd_dr.domain.workloads.analysis import AnalysisOptions, RecordSelector, analyze, find_clusters, is_same_cluster
+from etcd_dr.domain.workloads.expected import ExpectedWorkloads, RestoredCluster
 from etcd_dr.domain.workloads.impact import WorkloadImpact
+from etcd_dr.domain.workloads.lineage import has_older_records
 from etcd_dr.domain.workloads.states import ComparedRecords
 from etcd_dr.errors import Cancelled, RecoveryError
+from etcd_dr.workflows.recovery.steps.at_rest_keys import AtRestKeys, DecryptedRecords
 from etcd_dr.workflows.recovery.steps.compare_clients import (
     ClientComparison,
     IndexedState,
@@ -36,10 +40,16 @@ from etcd_dr.workflows.recovery.steps.compare_clients import (
 )
 from etcd_dr.workflows.recovery.steps.disk_budget import guard_workspace_writes
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.steps.newer_states import NewerState, list_newer_states, member_state
+from etcd_dr.workflows.recovery.steps.newer_states import (
+    NewerState,
+    is_recorded_as_older,
+    list_newer_states,
+    member_state,
+)
 from etcd_dr.workflows.recovery.steps.source_data import source_file
 
 _NO_NEWER_STATE = "no newer state is readable, so the changes since the restore point are unknown"
+_UNKNOWN_CLUSTER = ExpectedWorkloads(clusters=(RestoredCluster(),))
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +60,7 @@ class Comparison:
     discarded: DiscardedWrites
     clients: ClientComparison
     writes: Sequence[KeyVersion] = ()
+    expected: ExpectedWorkloads = _UNKNOWN_CLUSTER
 
     @classmethod
     def failed(cls, plan: Plan, problem: object) -> Comparison:
@@ -62,16 +73,23 @@ class Comparison:
 
 
 def compare_workloads(
-    step: ProtectWorkloads, execution: RecoveryExecution, *, reserved_bytes: int = MARGIN_BYTES
+    step: ProtectWorkloads,
+    execution: RecoveryExecution,
+    *,
+    reserved_bytes: int = MARGIN_BYTES,
+    lists_workloads: bool = False,
 ) -> Comparison:
     """Compare the states, leaving `reserved_bytes` free in the state directory. Raises only Cancelled."""
-    selector = RecordSelector()
+    keys = AtRestKeys(execution)
+    selector = RecordSelector(keys.decrypt)
     problems: list[str] = []
     with (
         _noting_failure(problems, "cannot examine the restore point"),
         open_state(source_file(execution), select=selector, stop=execution.context.raise_if_cancelled) as restored,
     ):
-        return _Comparer(step, execution, restored, selector, reserved_bytes).compare()
+        return _Comparer(
+            step, execution, restored, selector, keys, reserved_bytes=reserved_bytes, lists_workloads=lists_workloads
+        ).compare()
     return Comparison.failed(execution.plan, problems[0])
 
 
@@ -97,8 +115,14 @@ class _Comparer:
         execution: RecoveryExecution,
         restored: IndexedState,
         selector: RecordSelector,
+        keys: AtRestKeys,
+        *,
         reserved_bytes: int,
+        lists_workloads: bool,
     ) -> None:
+        self._keys = keys
+        self._lists_workloads = lists_workloads
+        self._find_named = cache(restored.index.find_named)
         self._reserved_bytes = reserved_bytes
         self._step = step
         self._execution = execution
@@ -110,7 +134,7 @@ class _Comparer:
         self._expires_at = execution.context.clock.monotonic() + self._max_seconds
         self._revision = restored.versions.revision
         self._selected = LiveRecordMap(restored.index, restored.index.selected, stop=restored.stop)
-        self._clusters: Sequence[ClusterKeys] = find_clusters(self._selected)
+        self._clusters: Sequence[ClusterKeys] = find_clusters(DecryptedRecords(self._selected, keys))
 
     def compare(self) -> Comparison:
         comparison = self._compare_with_newest()
@@ -129,7 +153,12 @@ class _Comparer:
         self._problems.append(_NO_NEWER_STATE)
         clients = examine_leases(self._restored, self._clusters)
         until = _restore_time(execution.plan)
-        return self._analyze(ComparedRecords(self._selected), clients, until=until, revision=self._revision)
+        return self._analyze(
+            ComparedRecords(self._selected, find_restored=self._find_restored),
+            clients,
+            until=until,
+            revision=self._revision,
+        )
 
     def _compare_with_other_cluster(self, clients: ClientComparison) -> ClientComparison:
         """If the clients have taken their locks again in an emptied cluster, it knows the holders best."""
@@ -176,13 +205,30 @@ class _Comparer:
                 LiveRecordMap(newer.index, difference.new_rows, stop=self._stop),
                 changed=difference.new_rows | difference.old_rows,
                 is_current=state.is_current,
+                find_restored=self._find_restored,
             )
-            if self._clusters and not any(is_same_cluster(records, keys) for keys in self._clusters):
+            if self._clusters and not any(
+                is_same_cluster(self._keys.decrypt_records(records), keys) for keys in self._clusters
+            ):
                 raise RecoveryError("it was emptied, or belongs to another Kubernetes cluster")
+            if self._clusters and self._has_diverged(state, records):
+                records = replace(records, diverged_before=_restore_time(self._execution.plan))
             clients = self._compare_clients(difference, state)
             comparison = self._analyze(records, clients, until=state.at, revision=newer.versions.revision)
-        source = {"compared_with": state.description, "source_flags": state.flags}
+        origin = ", which continues from an earlier restore point" if records.diverged_before is not None else ""
+        source = {"compared_with": state.description + origin, "source_flags": state.flags}
         return replace(comparison, impact=comparison.impact.model_copy(update=source))
+
+    def _has_diverged(self, state: NewerState, records: ComparedRecords) -> bool:
+        # If the gate repeats the comparison, the database already has the edits, and therefore a higher revision.
+        fetched = self._execution.facts_of(FetchSnapshot) or {}
+        revision = int(fetched.get("revision") or self._revision)
+        if has_older_records(records, self._clusters, revision=revision):
+            return True
+        return is_recorded_as_older(state, self._step, self._execution, revision=revision)
+
+    def _find_restored(self, name: str) -> Mapping[bytes, KeyVersion]:
+        return LiveRecordMap(self._restored.index, self._find_named(name.encode()), stop=self._restored.stop)
 
     def _compare_clients(self, difference: StateDifference, state: NewerState) -> ClientComparison:
         return compare_clients(
@@ -203,20 +249,24 @@ class _Comparer:
             is_exact=step.is_exact,
             control_plane=step.control_plane,
             deleted_nodes=step.deleted_nodes,
+            lists_workloads=self._lists_workloads,
         )
-        analysis = analyze(records, self._selector, options)
+        analysis = analyze(self._keys.decrypt_records(records), self._selector, options)
         notes = tuple(dict.fromkeys(self._problems))
         since = _restore_time(self._execution.plan)
         unlisted = () if records.is_current else (f"any changes after {format_timestamp(until)} are not listed",)
         period = DiscardedWrites(
             since=since, until=max(since, until), revisions=max(0, revision - self._revision), notes=notes or unlisted
         )
-        writes = [self._next_version(key, value, records.restored.get(key)) for key, value in analysis.writes.items()]
+        writes = [self._next_version(key, value, records) for key, value in analysis.writes.items()]
         impact = analysis.impact.model_copy(update={"notes": notes if self._clusters else ()})
-        return Comparison(impact, summarize_discarded_writes(period, records), clients, writes)
+        return Comparison(impact, summarize_discarded_writes(period, records), clients, writes, analysis.expected)
 
-    def _next_version(self, key: bytes, value: bytes | None, old: KeyVersion | None) -> KeyVersion:
+    def _next_version(self, key: bytes, value: bytes | None, records: ComparedRecords) -> KeyVersion:
         revision = self._revision + 1
+        old = records.restored.get(key)
+        if value is not None:
+            value = self._keys.encrypt_edit(key, value, records)
         if old is None:
             return KeyVersion(key, revision, value, create_revision=revision, version=1)
         return old._replace(revision=revision, value=value, version=old.version + 1)

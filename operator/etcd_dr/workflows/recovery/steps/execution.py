@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import threading
-from collections.abc import Callable, Container, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -18,6 +18,7 @@ from types import UnionType
 from typing import ClassVar, TypeVar
 
 from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.nodes.keys import ENCRYPTION_CONFIG_FLAG, read_flags
 from etcd_dr.domain.recovery.execution.journal import JournalEntry, StepFacts
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import Plan
@@ -39,13 +40,14 @@ from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.control_plane import ControlPlane, FencingNode, KubeletNode, Node
 from etcd_dr.ports.etcd import AdminConnector, EtcdAdmin, EtcdConnector, EtcdMember
 from etcd_dr.ports.files import JournalStore, PartialFile, Workspace, Workspaces, atomic_file
-from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
+from etcd_dr.ports.kubernetes import ApiAccess, ApiServer, WorkloadApi
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.recovery.toolset import RecoveryToolset
 from etcd_dr.workflows.store_writes import with_more_stores
 
 _GIB = 1 << 30
+_MAX_KEY_FILE_BYTES = 1 << 20
 _RETRY_SECONDS = 30.0
 """The default time limit for retrying a request.
 
@@ -72,6 +74,8 @@ class RecoveryLimits:
     """How long to wait for a node to respond after a reset or reboot."""
     stall_deadline: float = 60.0
     """How long a transfer to or from a node may make no progress."""
+    workloads_deadline: float = 120.0
+    """How long to wait for the workloads after a restore."""
     poll_interval_seconds: float = 0.25
     parallel_steps: int = 8
     snapshot: SnapshotLimits = field(default_factory=SnapshotLimits)
@@ -111,6 +115,30 @@ class PlatformAccess:
         tracked = execution.context.track_writes(write)
         execution.node(node).read_database(tracked, deadline=execution.limits.copy_deadline())
 
+    def read_key_files(self, node: str, execution: RecoveryExecution) -> list[bytes]:
+        """Return the contents of the files with the keys that a node's API server uses for encryption at rest."""
+        machine = execution.node(node)
+        if not isinstance(machine, KubeletNode):
+            return []
+        deadline = execution.limits.node_deadline
+        manifests = machine.read_installation(deadline=deadline).files.values()
+        paths = [path for body in manifests for path in read_flags(body).get(ENCRYPTION_CONFIG_FLAG, ())]
+        bodies = (machine.read_file(path, limit_bytes=_MAX_KEY_FILE_BYTES, deadline=deadline) for path in paths)
+        return list(filter(None, bodies))
+
+    def list_nodes(self, plan: Plan, ports: RecoveryPorts) -> Sequence[str]:
+        """Return the nodes of a finished recovery. A later command can know them by other names than the plan."""
+        known = [node.name for node in ports.control_plane.nodes] if ports.control_plane is not None else []
+        return known if known and set(known).isdisjoint(plan.required_nodes) else plan.required_nodes
+
+    def api_access(self, node: str, ports: RecoveryPorts) -> ApiAccess | None:
+        """Return administrator access to a node's API server, or None if the node provides none."""
+        machines = ports.control_plane.nodes if ports.control_plane is not None else ()
+        for machine in machines:
+            if machine.name == node and isinstance(machine, KubeletNode):
+                return machine.api_access(deadline=ports.limits.change_deadline)
+        return None
+
 
 @dataclass(frozen=True, slots=True)
 class RecoveryPorts:
@@ -120,6 +148,7 @@ class RecoveryPorts:
         etcd: The etcd API. It is optional if `access` has another connection to the members.
         control_plane: Controls the nodes, unless `access` does.
         kubernetes: Connects to a node's kube-apiserver. If it is None, Kubernetes is not queried.
+        workloads: Connects to a node's kube-apiserver, or to the server in a kubeconfig file, to observe workloads.
         confirm_manual_step: Shows a manual step and returns whether the user has completed it. It is None if the
             recovery is not interactive.
         on_wait: Receives the reason for a wait that is unusually long, or that the user must know about at once.
@@ -139,6 +168,7 @@ class RecoveryPorts:
     control_plane: ControlPlane | None = None
     access: PlatformAccess = field(default_factory=PlatformAccess)
     kubernetes: Callable[[ApiAccess], ApiServer] | None = None
+    workloads: Callable[[ApiAccess | Path], WorkloadApi] | None = None
     confirm_manual_step: Callable[[ManualStep], bool] | None = None
     on_wait: Callable[[str], None] = lambda _: None
     has_store: bool = True

@@ -11,9 +11,10 @@ from functools import partial
 from etcd_dr.domain.changes.change_log import RestorePoint
 from etcd_dr.domain.recovery.planning.source_choice import end_of_log
 from etcd_dr.domain.recovery.steps import ComparedMember, ProtectWorkloads, StopEtcd
-from etcd_dr.domain.snapshots.revision_bump import revision_of
+from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP, revision_of
 from etcd_dr.domain.text import format_timestamp
-from etcd_dr.errors import EtcdError
+from etcd_dr.domain.workloads.lineage import was_restored_to_before
+from etcd_dr.errors import EtcdError, StoreError
 from etcd_dr.ports.files import PartialFile
 from etcd_dr.workflows.changes.build import apply_changes
 from etcd_dr.workflows.changes.read import read_change_log
@@ -33,6 +34,7 @@ class NewerState:
     Attributes:
         download: Fills a file by calling the given function, which enforces the time limit.
         flags: Select the state in `objects restore`, if it is in the store.
+        snapshot_id: Set if the state is a stored snapshot.
         has_all_leases: False for the change log, which has no record of a lease that has no keys.
     """
 
@@ -42,6 +44,7 @@ class NewerState:
     download: Callable[[PartialFile, _Write], object]
     is_current: bool = False
     flags: str = ""
+    snapshot_id: str = ""
     has_all_leases: bool = True
 
 
@@ -69,6 +72,20 @@ def member_state(member: ComparedMember, execution: RecoveryExecution) -> NewerS
     )
 
 
+def is_recorded_as_older(
+    state: NewerState, step: ProtectWorkloads, execution: RecoveryExecution, *, revision: int
+) -> bool:
+    """Return whether the store shows that the state comes from a restore to a point before `revision`."""
+    if not step.follows_recovery and state.revision < revision + MIN_BUMP // 2:
+        return False
+    snapshot_id = execution.plan.facts.snapshot_id
+    with suppress(StoreError):
+        catalog = read_catalog(execution.archive()).around(snapshot_id)
+        branch = catalog.tree.branch_of.get(state.snapshot_id, catalog.timeline.head)
+        return was_restored_to_before(catalog.tree, branch, snapshot_id=snapshot_id, revision=revision)
+    return False
+
+
 def _stored_states(execution: RecoveryExecution, revision: int) -> Iterator[NewerState]:
     archive = execution.archive()
     catalog = read_catalog(archive).around(execution.plan.facts.snapshot_id)
@@ -80,7 +97,14 @@ def _stored_states(execution: RecoveryExecution, revision: int) -> Iterator[Newe
     for snapshot in reversed([s for s in since_restore_point if revision_of(s) > revision][-_MAX_SNAPSHOTS:]):
         download = partial(_download_stored, RestorePoint.of(snapshot), execution)
         flags = f"--from {snapshot.id}"
-        yield NewerState(f"snapshot {snapshot.id}", revision_of(snapshot), snapshot.taken_at, download, flags=flags)
+        yield NewerState(
+            f"snapshot {snapshot.id}",
+            revision_of(snapshot),
+            snapshot.taken_at,
+            download,
+            flags=flags,
+            snapshot_id=str(snapshot.id),
+        )
     end = end_of_log(read_change_log(archive), [snapshot for snapshot in since_restore_point if snapshot.is_verified])
     if end is not None and end.segments and (last := end.segments[-1].name.last) > revision:
         description = f"the change log up to {format_timestamp(end.at)}"

@@ -26,7 +26,8 @@ from etcd_dr.domain.changes.payload import ChangeBatch, PayloadWriter, parse_pay
 from etcd_dr.domain.clients.summary import MANUAL
 from etcd_dr.domain.database import KeyVersion, lease_record
 from etcd_dr.domain.protobuf import encode_field
-from etcd_dr.domain.recovery.execution.journal import MAX_ENTRY_BYTES, STALE_FACT, EntryKind, StepFacts
+from etcd_dr.domain.recovery.execution.journal import MAX_ENTRY_BYTES, STALE_FACT, EntryKind, JournalProgress, StepFacts
+from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.workload_plan import (
     endangers_more,
     require_confirmed_holders,
@@ -34,6 +35,7 @@ from etcd_dr.domain.recovery.planning.workload_plan import (
 )
 from etcd_dr.domain.recovery.steps import FetchSnapshot, ProtectWorkloads
 from etcd_dr.domain.snapshots.manifest import StageFacts
+from etcd_dr.domain.workloads.expected import EXPECTED_WORKLOADS_FACT, ExpectedWorkloads, RestoredCluster
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.errors import ConfigError, FileUnreadable, RecoveryError, VerificationFailed
 from etcd_dr.hints import hint
@@ -45,6 +47,7 @@ from etcd_dr.workflows.recovery.steps.source_data import describe_edited_source,
 HOLDERS_FACT = "holders_sha256"
 """The fact that makes the gate compare the locks again after etcd has stopped."""
 _MAX_FACT_BYTES = MAX_ENTRY_BYTES // 3  # An entry has two large facts, which grow when they are encoded.
+_MAX_EXPECTED_BYTES = MAX_ENTRY_BYTES // 8
 _FIRST_LEASED_SUB_REVISION = 1 << 20
 """Keeps an edit distinct from the old cluster's write at the same revision, which would suggest a common history."""
 
@@ -65,12 +68,13 @@ def _decide_edits(step: ProtectWorkloads, execution: RecoveryExecution) -> StepF
     protects_locks = plan.clients is not None and plan.clients.may_have_leases  # Only such a plan announces the edits.
     if not step.is_kubernetes and not protects_locks:
         return {}
-    comparison = compare_workloads(step, execution)
+    comparison = compare_workloads(step, execution, lists_workloads=step.is_kubernetes)
     clients = comparison.clients if protects_locks else ClientComparison()
     facts: StepFacts = {}
     if step.is_kubernetes:
         require_confirmed_impact(plan, comparison.impact)
         facts["workloads"] = comparison.impact.limited_to(_MAX_FACT_BYTES).model_dump_json()
+        facts[EXPECTED_WORKLOADS_FACT] = _format_expected(comparison.expected)
     if protects_locks:
         require_confirmed_holders(plan, clients.impact)
         facts["clients"] = clients.impact.model_dump_json()
@@ -79,6 +83,18 @@ def _decide_edits(step: ProtectWorkloads, execution: RecoveryExecution) -> StepF
     if writes := [*comparison.writes, *clients.writes]:
         facts |= _save_edits(writes, clients.ttl_seconds, execution)
     return facts
+
+
+def _format_expected(expected: ExpectedWorkloads) -> str:
+    text = expected.model_dump_json(exclude_defaults=True)
+    return text if len(text) <= _MAX_EXPECTED_BYTES else expected.without_names().model_dump_json()
+
+
+def restored_clusters(plan: Plan, progress: JournalProgress) -> tuple[RestoredCluster, ...]:
+    """Return the Kubernetes clusters in the restore point. There are none if the recovery is not a restore."""
+    step = plan.protection_step
+    fact = progress.facts.get(step.id, {}).get(EXPECTED_WORKLOADS_FACT) if step is not None else None
+    return ExpectedWorkloads.model_validate_json(str(fact)).clusters if fact else ()
 
 
 def _is_marked_stale(step: ProtectWorkloads, execution: RecoveryExecution) -> bool:

@@ -1,0 +1,224 @@
+"""Checks whether the workloads that were available at the restore point are available again.
+
+The check follows a finished restore and is not part of its journal. No result, failure or interruption changes the
+outcome of the recovery.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, suppress
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from pathlib import Path
+
+from etcd_dr.domain.recovery.execution.journal import RecoveryState
+from etcd_dr.domain.recovery.reporting.platform import ReportingRules
+from etcd_dr.domain.recovery.reporting.report import with_availability
+from etcd_dr.domain.recovery.steps import FetchSnapshot
+from etcd_dr.domain.text import format_count
+from etcd_dr.domain.workloads.availability import WorkloadAvailability
+from etcd_dr.domain.workloads.expected import RestoredCluster
+from etcd_dr.domain.workloads.readiness import DELETED_REASON
+from etcd_dr.errors import ApiUnreachable, Cancelled, EtcdDrError, KubernetesError
+from etcd_dr.ports.context import Context, Pause
+from etcd_dr.ports.kubernetes import ApiAccess, WorkloadApi
+from etcd_dr.workflows.recovery.applications.observer import WorkloadObserver
+from etcd_dr.workflows.recovery.applications.stranded_pods import StrandedPods
+from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome, write_report
+from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
+from etcd_dr.workflows.recovery.steps.workload_step import restored_clusters
+
+_INTERVAL_SECONDS = 2.0
+_KUBELET_SYNC = timedelta(seconds=60)
+"""After an outage, a kubelet can wait this long before it lists its pods again (client-go, reflector.go)."""
+_NO_ACCESS = "no kubeconfig of the restored cluster is available. Specify one in KUBECONFIG"
+
+
+@dataclass(frozen=True, slots=True)
+class Waiting:
+    """Lets the user skip the wait without canceling the work that follows it."""
+
+    context: Context
+    pause: Pause
+    on_start: Callable[[], object] = lambda: None
+
+
+def has_workloads(outcome: RecoveryOutcome) -> bool:
+    """Return whether the recovery is a finished restore whose restore point may have had available workloads."""
+    if outcome.state is not RecoveryState.FINISHED or outcome.report.verified_at is None:
+        return False
+    return any(cluster.workloads != () for cluster in restored_clusters(outcome.plan, outcome.progress))
+
+
+def await_workloads(
+    outcome: RecoveryOutcome, *, kubeconfig: Path | None, waiting: Waiting | None = None
+) -> RecoveryOutcome:
+    """Wait for the workloads, and add their state to the outcome and to the saved report.
+
+    `kubeconfig` is used if no node provides access to the API, and only if it leads to the restored cluster. By default,
+    the wait ends if the recovery's own context is canceled.
+    """
+    ports = outcome.ports
+    if ports is None or not has_workloads(outcome):
+        return outcome
+    # These tasks are about workers that cannot report until the user has acted.
+    needs_user = ReportingRules.for_platform(outcome.plan.platform).urgent_tasks(outcome.report.kubernetes)
+    seconds = 0.0 if needs_user else ports.limits.workloads_deadline
+    availability = _Check(outcome, ports, kubeconfig, seconds, waiting).run()
+    report = with_availability(outcome.report, availability)
+    try:
+        write_report(report, outcome.plan, ports.journal.entries(outcome.plan.recovery_id), ports)
+    except EtcdDrError as error:
+        warning = f"The saved report may not have the state of the workloads: {error.message}"
+        return replace(outcome, report=report, warnings=(*outcome.warnings, warning))
+    return replace(outcome, report=report)
+
+
+def check_workloads(outcome: RecoveryOutcome, ports: RecoveryPorts, *, kubeconfig: Path | None) -> WorkloadAvailability:
+    """Observe the workloads of a past restore once. Nothing is changed."""
+    return _Check(outcome, ports, kubeconfig, 0.0, None).run()
+
+
+class _NoAccess(Exception):
+    def __init__(self, reason: str, *, is_temporary: bool) -> None:
+        super().__init__(reason)
+        self.is_temporary = is_temporary
+
+
+class _Check:
+    def __init__(
+        self,
+        outcome: RecoveryOutcome,
+        ports: RecoveryPorts,
+        kubeconfig: Path | None,
+        seconds: float,
+        waiting: Waiting | None,
+    ) -> None:
+        self._outcome = outcome
+        self._ports = ports
+        self._kubeconfig = kubeconfig
+        self._seconds = seconds
+        self._waiting = waiting or Waiting(ports.context, ports.pause)
+        self._clock = ports.context.clock
+        self._started_at = self._clock.monotonic()
+        self._has_waited = False
+        self._clusters = restored_clusters(outcome.plan, outcome.progress)
+        self._result = WorkloadAvailability(checked_at=self._clock.now(), problem="the check was skipped")
+
+    def run(self) -> WorkloadAvailability:
+        try:
+            with ExitStack() as stack:
+                self._watch(*self._connect(stack))
+        except Cancelled:
+            notes = (*self._result.notes, "the wait was skipped")
+            return self._result.model_copy(update={"notes": notes})
+        except _NoAccess as error:
+            return WorkloadAvailability(checked_at=self._clock.now(), problem=str(error))
+        return self._result
+
+    def _wait(self, *, limit_seconds: float, seconds: float = _INTERVAL_SECONDS) -> bool:
+        """Pause before the next attempt. Return False if the time is up."""
+        if self._clock.monotonic() - self._started_at >= limit_seconds:
+            return False
+        if not self._has_waited:
+            self._has_waited = True
+            self._waiting.on_start()
+        self._waiting.pause(seconds)
+        return True
+
+    # Finding the API server
+
+    def _connect(self, stack: ExitStack) -> tuple[WorkloadApi, RestoredCluster]:
+        while True:
+            errors = []
+            for access in self._list_accesses():
+                self._waiting.context.raise_if_cancelled()
+                try:
+                    return self._identify(access, stack)
+                except _NoAccess as error:
+                    errors.append(error)
+            # The server in a kubeconfig may belong to another cluster, so it does not get the entire time.
+            if not any(error.is_temporary for error in errors) or not self._wait(limit_seconds=self._seconds / 2):
+                raise next(iter(errors), _NoAccess(_NO_ACCESS, is_temporary=False))
+
+    def _list_accesses(self) -> Iterator[ApiAccess | Path]:
+        for node in self._ports.access.list_nodes(self._outcome.plan, self._ports):
+            try:
+                access = self._ports.access.api_access(node, self._ports)
+            except Cancelled:
+                raise
+            except EtcdDrError:
+                continue
+            if access is not None:
+                yield access
+        if self._kubeconfig is not None:
+            yield self._kubeconfig
+
+    def _identify(self, access: ApiAccess | Path, stack: ExitStack) -> tuple[WorkloadApi, RestoredCluster]:
+        if self._ports.workloads is None:
+            raise _NoAccess(_NO_ACCESS, is_temporary=False)
+        try:
+            api = stack.enter_context(closing(self._ports.workloads(access)))
+            system = api.get("namespaces", "", "kube-system")
+        except EtcdDrError as error:
+            is_starting = isinstance(error, ApiUnreachable) and not error.context.get("reason")
+            raise _NoAccess(f"cannot use the Kubernetes API: {error}", is_temporary=is_starting) from error
+        for cluster in self._clusters:
+            is_own_node = isinstance(access, ApiAccess) and len(self._clusters) == 1 and not cluster.uid
+            if is_own_node or (system is not None and system.uid == cluster.uid):
+                return api, cluster
+        raise _NoAccess(_NO_ACCESS, is_temporary=False)
+
+    # Observing the workloads
+
+    def _watch(self, api: WorkloadApi, cluster: RestoredCluster) -> None:
+        observer = self._make_observer(api)
+        stranded = StrandedPods(api, cluster.lost_nodes if self._seconds else (), self._waiting.context)
+        was_settled = False
+        while True:
+            observed_at = self._clock.monotonic()
+            try:
+                with suppress(KubernetesError):
+                    stranded.evict()
+                statuses = observer.observe(cluster.workloads)
+            except KubernetesError as error:
+                problem = f"cannot read the workloads: {error.message}"
+                self._result = WorkloadAvailability(checked_at=self._clock.now(), problem=problem)
+                if not isinstance(error, ApiUnreachable):
+                    return
+                is_settled = False
+            else:
+                self._result = WorkloadAvailability(
+                    checked_at=self._clock.now(), notes=self._list_notes(cluster), evicted_pods=stranded.evicted_count
+                ).with_workloads(statuses)
+                is_settled = all(workload.reason == DELETED_REASON for workload in self._result.missing)
+            # A controller needs a moment to pass a pod's status on, so one observation is not enough.
+            if is_settled and was_settled:
+                return
+            was_settled = is_settled
+            seconds = max(_INTERVAL_SECONDS, self._clock.monotonic() - observed_at)  # A large cluster is already busy.
+            if not self._wait(limit_seconds=self._seconds, seconds=seconds):
+                return
+
+    def _make_observer(self, api: WorkloadApi) -> WorkloadObserver:
+        plan, report = self._outcome.plan, self._outcome.report
+        restored_at = (report.verified_at or self._clock.now()).replace(microsecond=0)
+        facts = self._outcome.progress.facts
+        revisions = (facts.get(step.id, {}).get("revision") for step in plan.steps if isinstance(step, FetchSnapshot))
+        return WorkloadObserver(
+            api,
+            self._waiting.context,
+            revision=max(int(revision or 0) for revision in revisions) + 1,  # The edits have the next revision.
+            restored_at=restored_at,
+            synced_at=(self._clock.now() if self._has_waited else restored_at) + _KUBELET_SYNC,
+            has_restarted_kubelets=bool(report.kubernetes.get("pod_ran_on")),
+        )
+
+    def _list_notes(self, cluster: RestoredCluster) -> tuple[str, ...]:
+        notes = []
+        if cluster.workloads is None:
+            notes.append("this includes any that were not available at the restore point")
+        if others := len(self._clusters) - 1:
+            notes.append(f"not checked: {format_count(others, 'other Kubernetes cluster')} in this etcd")
+        return tuple(notes)
