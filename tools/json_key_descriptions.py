@@ -40,6 +40,7 @@ from etcd_dr.domain.snapshots.snapshot import DataPresence
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.domain.status import BackupState, EtcdState
 from etcd_dr.domain.upgrades.status import RollbackPathName, UpgradeStage
+from etcd_dr.domain.workloads.availability import WorkloadState
 from etcd_dr.domain.workloads.impact import EffectCode
 from etcd_dr.workflows.objects.dry_run import ObjectDiffState
 
@@ -407,7 +408,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "workloads.source_flags": "the flags of `objects restore` that select the newer state, if it is in the store",
         "workloads.edits": "the changes that etcd-dr makes to the restored data",
         "workloads.edits.etcd_prefix": "empty unless several Kubernetes clusters share this etcd",
-        "workloads.effects.is_prevented": "whether the edits prevent the effect",
+        "workloads.effects.is_prevented": "whether etcd-dr prevents the effect",
         "workloads.effects.code": EffectCode,
         "clients": "the keys outside Kubernetes; null unless the restore affects any",
         "clients.compared_with": "the newer state; empty if none was readable",
@@ -440,6 +441,14 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         ),
         "report": "the report that is stored with the journal; if it has `ended_at`, it describes a past state",
         "report.workloads": "as in `restore --dry-run`; null after an abort",
+        "report.availability": (
+            "the [state of the workloads](../concepts/workloads.md#check-the-workloads) after a restore; null if the "
+            "restore point had no available workloads"
+        ),
+        "report.availability.problem": "why the workloads were not checked; empty if they were",
+        "report.availability.evicted_pods": "the number of pods that the check evicted from lost Nodes",
+        "report.availability.workloads.state": WorkloadState,
+        "report.availability.workloads.required": "the number of ready pods that the workload needs to count as available",
         "report.clients": "as in `restore --dry-run`; null after an abort",
         "report.advice": "general advice, which the screen omits",
         "report.still_out": "members that the finished recovery did not restore",
@@ -460,6 +469,10 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
     },
     "recover status": {
         "now": _CURRENT_STATE,
+        "recoveries.availability": (
+            "the current state of the workloads, like `report.availability` of `restore`; null unless you specify the ID "
+            "of a finished restore"
+        ),
         "recoveries": "all recoveries of the cluster; if you specify an ID, the output is that single recovery",
         "recoveries.lock": "the holder of the cluster's lock, for this or another recovery",
         "recoveries.steps.standing": "done, open (started but not finished), failed, undone or to-do",

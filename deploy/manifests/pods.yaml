@@ -724,12 +724,21 @@ spec:
                     items:
                       type: string
                     type: array
+                  unavailableWorkloads:
+                    description: The other workloads, with the reasons.
+                    items:
+                      type: string
+                    type: array
                   verified:
                     type: string
                   warnings:
                     items:
                       type: string
                     type: array
+                  workloads:
+                    description: How many of the restore point's available workloads
+                      are available again.
+                    type: string
                 type: object
               startedAt:
                 format: date-time

@@ -10,7 +10,9 @@ from dataclasses import replace
 
 import pytest
 
-from builders.workloads import DELETING, SYSTEM_NAMESPACES, claim, entry, key_of, make, node, volume
+from builders.workloads import DELETING, SYSTEM_NAMESPACES, claim, compressed, entry, key_of, make, node, pod, volume
+from etcd_dr.adapters.kubernetes.encryption import read_keys
+from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.operator.recovery_requests import plan_fields
 from etcd_dr.domain.recovery.execution.journal import parse_plan_file
 from etcd_dr.domain.recovery.planning import workload_plan
@@ -19,7 +21,10 @@ from etcd_dr.errors import NodeError
 from etcd_dr.workflows.recovery.steps import compare_workloads, workload_step
 from etcd_dr.workflows.recovery.steps.execution import RecoveryLimits
 from etcd_dr.workflows.recovery.steps.handlers import step_handlers
+from fakes.encrypted_values import KEY, encrypt_value, encryption_config
 from real.local_nodes import LocalNodes
+from real.lost_objects import open_admin_api
+from real.peers.kube_apiserver import KubeApiserver
 from scenarios.documented_json import differences, examples
 
 pytestmark = pytest.mark.suite("integration")
@@ -74,7 +79,7 @@ def site(fresh_cluster, tmp_path):
     return ChangedCluster(fresh_cluster(size=1), tmp_path).live()
 
 
-def fail(*_):
+def fail(*_, **__):
     raise NodeError("injected")
 
 
@@ -151,6 +156,78 @@ def test_later_snapshot_is_compared_instead_of_an_emptied_cluster(site):
     assert f"secrets/key -n shop --from {later}" in "\n".join(report["afterwards"])
     assert site.get(NEWER_NODE)
     assert not site.get(node("stranger"))
+
+
+@pytest.mark.parametrize("evidence", ["contents", "history"])
+def test_cluster_that_was_restored_to_an_earlier_point_does_not_count_as_newer(site, monkeypatch, evidence):
+    unused = "is_recorded_as_older" if evidence == "contents" else "has_older_records"
+    monkeypatch.setattr(compare_workloads, unused, lambda *_, **__: False)
+    later = site.save()
+    assert site.restore("--exact", "--yes", "--ignore-check", "workloads.data").status == 0
+
+    result = site.cli("restore", later, "--allow-data-loss", "--yes")
+
+    assert "continues from an earlier restore point" in " ".join(result.err.split())
+    assert (site.get(NEWER_NODE), site.get(node("w1"))) == (NEWER_NODE, None)
+
+
+def test_cluster_that_was_restored_to_the_same_point_counts_as_newer(site):
+    assert site.restore("--yes").status == 0
+
+    impact = site.restore("--dry-run", "-o", "json").document["workloads"]
+
+    assert impact["compared_with"] == "the running cluster"
+    assert "w2" in [edit["name"] for edit in impact["edits"]]
+
+
+@pytest.mark.parametrize("source", ["configuration", "snapshot"])
+def test_encrypted_and_compressed_volume_is_protected_with_the_available_keys(fresh_cluster, tmp_path, source):
+    secret = bytes(32)
+    key_file = tmp_path / "enc.yaml"
+    key_file.write_bytes(encryption_config(("aescbc", "key1", secret)))
+    site = ChangedCluster(fresh_cluster(size=1), tmp_path)
+    recipient = site.cli("config", "keygen", "--to", tmp_path / "key").out.strip()
+    site.document["encryption"] = {"recipients": [recipient], "identity_files": [str(tmp_path / "key")]}
+    files = {"encryption_config": str(key_file)} if source == "configuration" else {"files": [str(key_file)]}
+    site.document["clusters"][0]["control_plane_files"] = files
+    site.write()
+    with site.cluster.gateway() as gateway:
+        for key, value in map(entry, (*SYSTEM_NAMESPACES, volume(), claim(owner=pod("db")), pod("db", **DELETING))):
+            gateway.put_with_retries(key, encrypt_value("aescbc", secret, key=key, value=compressed(value)))
+    site.snapshot = site.save()
+
+    result = site.restore("--yes")
+
+    assert result.status == 0, result.err
+    [stored] = site.call("range", volume())["kvs"]
+    assert b64decode(stored["value"]).startswith(b"k8s:enc:aescbc:v1:key1:")
+    shown = site.cli("objects", "show", "pv/disk", "--from", site.save(), "--encryption-config", key_file)
+    assert "Retain" in shown.out
+
+
+@pytest.mark.parametrize("provider", ["aescbc", "aesgcm", "secretbox"])
+def test_api_server_reads_an_encrypted_edit(encrypting_server, provider):
+    server, config = encrypting_server
+    document = make("Secret", provider, namespace="default")
+    key, value = entry(document)
+    model = KeyVersion(KEY, 1, encrypt_value(provider, bytes(32)))
+
+    with server.etcd.gateway() as gateway:
+        gateway.put(key, read_keys(config, "test").encrypt_like(key, value, model))
+
+    with open_admin_api(server) as api:
+        assert api.get(f"/api/v1/namespaces/default/secrets/{provider}")["metadata"]["uid"] == f"uid-{provider}"
+
+
+@pytest.fixture(scope="module")
+def encrypting_server(kube_apiserver_program, kube_etcd, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("encrypting")
+    path = directory / "enc.yaml"
+    path.write_bytes(encryption_config(*((name, "key1", bytes(32)) for name in ("aescbc", "aesgcm", "secretbox"))))
+    with KubeApiserver(
+        directory, program=kube_apiserver_program, etcd_binaries=kube_etcd, encryption_config=path
+    ) as server:
+        yield server, path.read_bytes()
 
 
 def test_slow_comparison_is_abandoned_but_the_volume_is_still_protected(site, monkeypatch):

@@ -177,7 +177,7 @@ class ControlPlaneFilesSection(Section):
 
     encryption_config: KeyFilePath | None = None
     """Path of the API server's EncryptionConfiguration, if you keep it elsewhere. It is tested against the Secrets in
-    snapshots, but is not stored."""
+    snapshots, and a restore reads encrypted objects with it. It is not stored."""
 
     @field_validator("files", "node_files")
     @classmethod
