@@ -98,7 +98,7 @@ class Verdict(NamedTuple):
     subject: ObjectName | None = None
 
 
-class _Explanation(NamedTuple):
+class _Unreadiness(NamedTuple):
     reason: str
     next_step: str
     subject: ObjectName | None = None
@@ -161,7 +161,7 @@ def judge_by_pods(
     if ready + unconfirmed >= required:
         return Verdict(_status(expected, WorkloadState.UNKNOWN, ready, required, doubt))
     is_on_down_node = unready_pod is not None and _node_of(unready_pod) in nodes.down
-    explanation = _Explanation(workload.failure, _describe(name), name)
+    explanation = _Unreadiness(workload.failure, _describe(name), name)
     if unready_pod is not None and not workload.failure and not (is_on_down_node and name.resource == "daemonsets"):
         explanation = _explain_pod(unready_pod, nodes)
     reason, next_step, subject = explanation
@@ -188,23 +188,23 @@ def _rank(pod: StoredObject, nodes: NodeReports) -> tuple[bool, ...]:
     return not has_ended, not pod.is_terminating, _node_of(pod) not in nodes.down
 
 
-def _explain_pod(pod: StoredObject, nodes: NodeReports) -> _Explanation:
+def _explain_pod(pod: StoredObject, nodes: NodeReports) -> _Unreadiness:
     node = _node_of(pod)
     if node and node not in nodes.reporting:
         state = "is Terminating on" if pod.is_terminating else "is on"
         advice = f"Start the kubelet on {node}, or delete the Node if its machine is permanently shut down:"
         reason = f"pod {pod.name} {state} Node {node}, which is not reporting"
-        return _Explanation(reason, hint(advice, delete_nodes_hint([node])))
+        return _Unreadiness(reason, hint(advice, delete_nodes_hint([node])))
     name = name_of(pod)
     status = pod.body.content.get("status") or {}
     if pod.is_terminating:
-        return _Explanation(f"pod {pod.name} is Terminating", _describe(name))
+        return _Unreadiness(f"pod {pod.name} is Terminating", _describe(name))
     containers = [*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ())]
     causes = [(container.get("state") or {}).get("waiting") or {} for container in containers]
     causes += [_condition(status, "PodScheduled"), status, _condition(status, "Ready")]
     cause = next((cause for cause in causes if cause.get("reason")), {"reason": status.get("phase") or "Pending"})
     is_vague = not cause.get("message") or cause["reason"] == "ContainersNotReady"
-    return _Explanation(_format_reason(cause), _describe(name), name if is_vague else None)
+    return _Unreadiness(_format_reason(cause), _describe(name), name if is_vague else None)
 
 
 def _condition(status: Mapping[str, Any], condition_type: str) -> Mapping[str, Any]:
