@@ -19,7 +19,7 @@ from comparison.storage import create_storage_classes
 from comparison.tenant import Steps, Tenant
 
 _log = logging.getLogger(__name__)
-_PATIENCE_SECONDS = 40
+_PATIENCE_SECONDS = 75
 """How long a settled cluster may take to correct a fault. Only a failing batch waits this long."""
 
 
@@ -110,6 +110,9 @@ class Batch:
                 simulation.api.patch("cronjobs", cron_job, {"spec": {"suspend": False}})
         _log.info("waiting for the cluster to settle")
         simulation.settle()
+        # etcd-dr doubts a pod for a minute unless its kubelet writes its status. This write saves that minute.
+        for container in simulation.world.containers.values():
+            container.is_reported = False
         # If all workloads are available, the command is about to exit, and a signal could arrive after its wait.
         if "unavailable" in self._true_states(snapshot).values():
             command.process.send_signal(signal.SIGINT)

@@ -14,7 +14,8 @@ from comparison.histories import BATCH_SIZE, describe
 from comparison.simulation import Simulation
 from real.peers.local_cluster import EtcdBinaries
 
-GATE_SEEDS = (0, 3, 6)
+GATE_SEEDS = (2, 3, 5, 47)
+"""Short histories that found harmful edits: of a Job, a Node's owner, a Deployment and a StatefulSet."""
 HISTORIES = 100
 
 
