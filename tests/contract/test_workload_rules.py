@@ -256,6 +256,12 @@ def test_volume_that_cannot_be_edited_counts_as_destroyed(restore, options):
     assert restore.writes == {}
 
 
+def test_encrypted_secret_that_owns_an_object_is_not_taken_for_deleted(restore):
+    secret = make("Secret", "password")
+
+    assert restore([volume(), claim(owner=secret), secret], encrypted=["Secret"]) == []
+
+
 def test_custom_resource_counts_as_destroyed_only_if_it_is_in_use_again(restore):
     before = [make("Database", "orders", **FINALIZERS, **DELETING)]
 
@@ -348,6 +354,14 @@ def test_deleted_job_is_skipped_only_if_no_later_run_explains_the_success(restor
     assert (key_of(job) in restore.writes) is is_known
 
 
+def test_claim_that_a_skipped_run_has_filled_is_named_if_it_loses_its_volume(restore):
+    job = make("Job", "import", spec=job_spec(volumes=[CLAIM_VOLUME]))
+
+    restore([job, make("PersistentVolumeClaim", "data")], [job | {"status": COMPLETE}, claim(), volume()])
+
+    assert restore.impact.unprevented(EffectCode.RESULT_REVERTED)[0].detail == "persistentvolumeclaims/data"
+
+
 @pytest.mark.parametrize(
     ("account", "named"),
     [
@@ -438,6 +452,23 @@ def test_kept_pod_range_does_not_bring_a_newer_taint_or_cordon_along(restore, ol
     restore([old], [newer])
 
     assert restore.edited(newer)["spec"] == {"podCIDR": "10.1.0.0/24", "podCIDRs": ["10.1.0.0/24"]}
+
+
+def test_new_node_is_kept_without_its_cordon_and_its_taints_are_named(restore):
+    newer = node("w1", taints=["gpu"])
+    newer["spec"]["unschedulable"] = True
+
+    restore([], [newer])
+
+    assert "unschedulable" not in restore.edited(newer)["spec"]
+    assert "tainted gpu" in summary_lines(restore.impact)[0]
+
+
+def test_node_of_a_restored_cluster_does_not_take_the_pod_range_of_a_node_that_it_does_not_know(restore):
+    joined = node("w3", creationTimestamp="2026-08-20T04:10:00Z")
+
+    assert restore([node("w2")], [joined], diverged_before=datetime.fromisoformat(TODAY)) == ["node.forgotten w3"]
+    assert restore.writes == {}
 
 
 def test_older_contents_of_a_restored_cluster_do_not_count_as_newer(restore):
@@ -559,6 +590,22 @@ def test_old_pod_of_a_stateful_set_is_restored_if_the_next_one_might_never_run(r
 
     assert restore([STATEFUL_SET, *before, old], [STATEFUL_SET, *after, new]) == effects
     assert restore.writes == {}
+
+
+def test_old_pod_is_restored_if_its_template_already_had_the_mistake(restore):
+    constant = [*WORKERS, STATEFUL_SET | {"status": {"updateRevision": "db-bad"}}]
+    old, new = replaced_pod("db-0")
+    old["metadata"]["labels"] = {"controller-revision-hash": "db-good"}
+
+    assert restore([*constant, old], [*constant, new]) == ["pod.overlaps db-0"]
+
+
+@pytest.mark.parametrize("owner", [make("ReplicaSet", "db-1"), STATEFUL_SET])
+def test_pod_with_a_claim_is_not_evicted_from_a_node_whose_kubelet_was_stopped(restore, owner):
+    database = pod("db-0", owner=owner, spec={"volumes": [CLAIM_VOLUME]})
+
+    assert restore([node("w1"), database], [node("w1", taints=UNREACHABLE)]) == ["pod.stranded db"]
+    assert restore.cluster.lost_nodes == ()
 
 
 def test_workloads_that_were_available_are_recorded(restore):

@@ -165,6 +165,12 @@ def test_reason_comes_from_the_pod_or_from_a_warning_since_the_restore(cluster):
     assert (deleted.state, deleted.reason) == ("unavailable", "it no longer exists")
 
 
+def test_workload_that_was_scaled_to_zero_is_not_available(cluster):
+    cluster.add_workload("web")
+
+    assert cluster.observe("web")[0].state == "unavailable"
+
+
 @pytest.mark.parametrize(
     ("resource", "unready_pods", "state"),
     [("daemonsets", 0, "available"), ("statefulsets", 0, "unavailable"), ("statefulsets", 1, "available")],
@@ -204,7 +210,14 @@ def test_only_deployment_pods_that_kubernetes_would_evict_are_evicted(cluster, e
     cluster.add_workload("tolerant", "w1")
     cluster.add_workload("db", "w1", resource="statefulsets")
     tolerations = cluster.api.get(f"{cluster.pods}/tolerant-w1")["spec"]["tolerations"]
-    cluster.api.merge(f"{cluster.pods}/tolerant-w1", {"spec": {"tolerations": [*tolerations, {"operator": "Exists"}]}})
+    cluster.api.merge(
+        f"{cluster.pods}/tolerant-w1",
+        {
+            "spec": {
+                "tolerations": [*tolerations, {"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 3600}]
+            }
+        },
+    )
     for node in ("w1", "w2"):
         cluster.api.merge(f"/api/v1/nodes/{node}", {"spec": {"taints": [{"key": UNREACHABLE, "effect": effect}]}})
 

@@ -35,7 +35,7 @@ from etcd_dr.domain.workloads.states import (
     ObjectName,
     RuleResults,
 )
-from etcd_dr.domain.workloads.stranded import check_stranded_workloads, check_webhooks, find_stranded_workloads
+from etcd_dr.domain.workloads.stranded import StrandedWorkloads, check_webhooks
 from etcd_dr.domain.workloads.volumes import check_volumes
 
 _NEEDED_FOLDER = re.compile(
@@ -129,11 +129,11 @@ def analyze(records: ComparedRecords, selector: RecordSelector, options: Analysi
         terminating = filter(None, (ObjectName.of_key(key, keys) for key in selector.may_be_terminating))
         pods = PodChanges(states)
         lost = LostNodes(states, deleted_nodes=options.deleted_nodes)
-        stranded = find_stranded_workloads(pods, lost.names)
-        results = [*_run_rules(states, pods, lost, terminating, options), *check_stranded_workloads(stranded)]
+        stranded = StrandedWorkloads(pods, lost.names)
+        results = [*_run_rules(states, pods, lost, terminating, options), *stranded.effects()]
         results.sort(key=_by_namespace)
         if options.lists_workloads:
-            evicted_from = {node for nodes in stranded.values() for node in nodes if not options.is_exact}
+            evicted_from = () if options.is_exact else stranded.evicted_from
             restored_clusters.append(describe_cluster(states, pods, lost_nodes=evicted_from))
         edited = {result.subject for result in results if isinstance(result, Edit) and not options.is_exact}
         prefix = f"{keys.prefix}" if len(clusters) > 1 else ""

@@ -49,8 +49,8 @@ class PendingDeletions:
             is_stored_here = is_built_in_group(owner.group) or owner.group in self._defined_groups
             return f"{owner.kind} {owner.name} had been deleted" if is_stored_here else ""
         name, stored = match
-        if stored.encrypted:
-            return f"{owner.kind} {owner.name} is unreadable"
+        if stored.encrypted:  # Secrets are never decrypted, and rarely have the finalizer that would delay a deletion.
+            return "" if name.resource == "secrets" else f"{owner.kind} {owner.name} is unreadable"
         if stored.is_terminating and "orphan" in stored.body.texts(METADATA, FINALIZERS):
             return ""
         return self.cause(name, stored)

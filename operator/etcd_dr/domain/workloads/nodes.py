@@ -76,12 +76,16 @@ def check_nodes(states: ClusterStates, *, deleted_nodes: Collection[str]) -> Rul
     """`deleted_nodes` are the removed Nodes that the user does not want back."""
     removed: dict[ObjectName, StoredObject] = {}
     taken_ranges: set[_Network] = set()
+    unexplained_ranges = _list_unexplained_ranges(states)
     for name, before, after in states.changes("nodes"):
         is_same_node = before is not None and after is not None and before.uid == after.uid
         if after is None or after.is_terminating:
             if before is not None and not is_same_node:
                 removed[name] = before
         elif before is None or not is_same_node:
+            if _overlaps(after, unexplained_ranges):
+                yield Effect(EffectCode.NODE_FORGOTTEN, name, "a restored Node has its pod range")
+                continue
             taken_ranges |= _pod_ranges(after)
             yield from _keep_node(name, _with_marks_of(before, after), states)
         else:
@@ -94,14 +98,29 @@ def check_nodes(states: ClusterStates, *, deleted_nodes: Collection[str]) -> Rul
                 yield Effect(EffectCode.NODE_FORGOTTEN, name, is_prevented=True)
             if edited is not before:
                 yield Edit(name, edited, "keep the role and the pod ranges that it received later")
+    yield from _check_removed_nodes(removed, taken_ranges, deleted_nodes)
 
+
+def _check_removed_nodes(
+    removed: Mapping[ObjectName, StoredObject], taken_ranges: Collection[_Network], deleted_nodes: Collection[str]
+) -> RuleResults:
     for name, node in removed.items():
         yield Effect(EffectCode.NODE_RETURNS, name, is_prevented=name.name in deleted_nodes)
         if name.name in deleted_nodes:
             yield Edit(name, None, "delete it, as confirmed")
-        elif any(own.overlaps(taken) for own in _pod_ranges(node) for taken in taken_ranges):
+        elif _overlaps(node, taken_ranges):
             body = node.body.without(*_POD_RANGE).without(*_POD_RANGES)
             yield Edit(name, node.with_body(body), "release its pod ranges, which a newer Node uses")
+
+
+def _list_unexplained_ranges(states: ClusterStates) -> set[_Network]:
+    """A cluster that was restored from an earlier point does not know every restored Node, and reuses their ranges."""
+    nodes = (node for name, node in states.restored("nodes") if not states.has_changed(name))
+    return {pod_range for node in nodes for pod_range in _pod_ranges(node)} if states.has_diverged else set()
+
+
+def _overlaps(node: StoredObject, ranges: Collection[_Network]) -> bool:
+    return any(own.overlaps(other) for own in _pod_ranges(node) for other in ranges)
 
 
 def _is_down(node: StoredObject) -> bool:
@@ -124,9 +143,12 @@ def _with_ranges_of(source: StoredObject, node: StoredObject) -> StoredObject:
 
 
 def _with_marks_of(old: StoredObject | None, node: StoredObject) -> StoredObject:
-    """Give a Node that has registered again the labels, taints and cordon of its predecessor."""
+    """Give a Node that has registered again the labels, taints and cordon of its predecessor.
+
+    A newer cordon is always reverted. The taints of a new Node may be those with which it has registered, so they remain.
+    """
     if old is None:
-        return node
+        return node.with_body(node.body.without(*_CORDON))
     own_keys = (*CONDITION_TAINTS, *_ROLES)
     body = node.body.without(*_TAINTS, predicate=lambda taint: not taint.text(_TAINT_KEY).startswith(own_keys))
     if not old.body.is_true(*_CORDON):
@@ -165,7 +187,8 @@ def _keep_node(name: ObjectName, node: StoredObject, states: ClusterStates) -> R
     csi_name = ObjectName("csinodes", "", name.name)
     if states.has_changed(csi_name) and (csi_node := states.after(csi_name)) is not None:
         yield Edit(csi_name, csi_node, "keep it with its Node")
-    yield Effect(EffectCode.NODE_FORGOTTEN, name, is_prevented=True)
+    taints = [key for key in node.body.texts(*_TAINTS, _TAINT_KEY) if not key.startswith((*CONDITION_TAINTS, *_ROLES))]
+    yield Effect(EffectCode.NODE_FORGOTTEN, name, f"tainted {', '.join(taints)}" if taints else "", is_prevented=True)
     yield Edit(name, _without_missing_owners(node, states, kept_uids), "keep it with its labels, taints and pod ranges")
 
 

@@ -30,10 +30,13 @@ class PodSummary:
     node: str
     controller: OwnerReference
     is_terminating: bool
+    has_claims: bool
 
     @classmethod
     def of(cls, name: ObjectName, pod: StoredObject) -> PodSummary:
-        return cls(name, pod.body.text(*NODE_NAME), pod.controller or _NO_CONTROLLER, pod.is_terminating)
+        return cls(
+            name, pod.body.text(*NODE_NAME), pod.controller or _NO_CONTROLLER, pod.is_terminating, has_volumes(pod.body)
+        )
 
     @property
     def workload(self) -> ObjectName | None:
@@ -96,6 +99,11 @@ def has_volumes(pod: ObjectBody, *, counts_host_paths: bool = False) -> bool:
     """Return whether a pod or a pod template has data that outlives the pod."""
     volume = (SPEC, _VOLUMES) if pod.is_json else (SPEC, _VOLUMES, ObjectField(2, "volumeSource"))
     return pod.has(*volume, _CLAIM) or (counts_host_paths and pod.has(*volume, _HOST_PATH))
+
+
+def claims_of(spec: ObjectBody) -> tuple[str, ...]:
+    source = () if spec.is_json else (ObjectField(2, "volumeSource"),)
+    return spec.texts(_VOLUMES, *source, _CLAIM, ObjectField(1, "claimName"))
 
 
 def images_of(pod: ObjectBody) -> dict[str, str]:

@@ -22,7 +22,10 @@ from etcd_dr.domain.workloads.pods import PodSummary, is_ready
 from etcd_dr.domain.workloads.states import ObjectName
 from etcd_dr.hints import ShellCommand, hint
 
-DELETED_REASON = "it no longer exists"
+_DELETED = "it no longer exists"
+_SCALED_TO_ZERO = "it no longer asks for any pods"
+FINAL_REASONS = (_DELETED, _SCALED_TO_ZERO)
+"""The reasons that waiting does not change."""
 _MAX_REASON_LENGTH = 300
 _OPERATORS = {
     "In": "{key} in ({values})",
@@ -112,15 +115,17 @@ def judge_by_status(expected: ExpectedWorkload, workload: WorkloadSummary | None
             shlex.join(["etcd-dr", "objects", "history", f"{name.resource}/{name.name}", "-n", name.namespace])
         )
         next_step = hint("Find out when the workload was deleted:", command)
-        return Verdict(_status(expected, WorkloadState.UNAVAILABLE, 0, 1, DELETED_REASON, next_step=next_step))
+        return Verdict(_status(expected, WorkloadState.UNAVAILABLE, 0, 1, _DELETED, next_step=next_step))
     desired, ready = workload.counts
+    if not desired:
+        return Verdict(_status(expected, WorkloadState.UNAVAILABLE, 0, 1, _SCALED_TO_ZERO, next_step=_describe(name)))
     required = _count_required(desired, tolerated=expected.unready_pods)
     if ready < required:
         return Verdict(
             _status(expected, WorkloadState.UNAVAILABLE, ready, required, workload.failure, next_step=_describe(name)),
             name,
         )
-    if doubt and required:
+    if doubt:
         return Verdict(_status(expected, WorkloadState.UNKNOWN, 0, required, doubt))
     return Verdict(_status(expected, WorkloadState.AVAILABLE, ready, required))
 
@@ -175,7 +180,7 @@ def with_event(status: WorkloadStatus, events: Iterable[StoredObject], *, revisi
 
 
 def _count_required(desired: int, *, tolerated: int) -> int:
-    return max(desired - tolerated, min(desired, 1))
+    return max(desired - tolerated, 1)
 
 
 def _node_of(pod: StoredObject) -> str:

@@ -2,7 +2,7 @@
 
 A kubelet stops a pod's successor and starts the restored pod at the same time. If the restored data has the successor
 instead, marked for deletion, the controller creates the next pod only after the successor has stopped. That edit is made
-only if the next pod is sure to be created, and cannot be scheduled on a lost machine.
+only if the next pod is sure to be created like the restored one, and cannot be scheduled on a lost machine.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 
 from etcd_dr.domain.objects.body import ObjectField
-from etcd_dr.domain.objects.stored import DELETION_TIMESTAMP, FINALIZERS, METADATA, SPEC, StoredObject
+from etcd_dr.domain.objects.stored import DELETION_TIMESTAMP, FINALIZERS, METADATA, SPEC, STATUS, StoredObject
 from etcd_dr.domain.workloads.impact import EffectCode
 from etcd_dr.domain.workloads.nodes import LostNodes
 from etcd_dr.domain.workloads.pods import NODE_NAME, TEMPLATE, PodChanges, has_volumes
@@ -20,6 +20,7 @@ from etcd_dr.domain.workloads.volumes import FIRST_ORDINAL
 _GRACE_SECONDS = (SPEC, ObjectField(4, "terminationGracePeriodSeconds"))
 _DELETION_GRACE_SECONDS = (METADATA, ObjectField(10, "deletionGracePeriodSeconds"))
 _POLICY = (SPEC, ObjectField(6, "podManagementPolicy"))
+_UPDATE_REVISION = (STATUS, ObjectField(7, "updateRevision"))
 _NODE_SELECTOR = (SPEC, ObjectField(7, "nodeSelector"))
 
 
@@ -37,6 +38,7 @@ def check_stateful_pods(states: ClusterStates, pods: PodChanges, lost: LostNodes
             stateful_set is not None
             and pods.arrived[name].controller.uid == stateful_set.uid
             and not successor.body.has(METADATA, FINALIZERS)
+            and _is_up_to_date(states.before(name), stateful_set)
             and _is_created_at_once(name, stateful_set)
             and not _can_run_on_lost_node(stateful_set, lost)
         )
@@ -44,6 +46,13 @@ def check_stateful_pods(states: ClusterStates, pods: PodChanges, lost: LostNodes
         if can_wait:
             edited = _marked_for_deletion(successor, now=states.now)
             yield Edit(name, edited, "replace it with the newer pod, and mark that for deletion")
+
+
+def _is_up_to_date(pod: StoredObject | None, stateful_set: StoredObject) -> bool:
+    """The next pod is created from the template, which can already have had the mistake while the old pod still ran."""
+    return pod is not None and pod.labels.get("controller-revision-hash", "") == stateful_set.body.text(
+        *_UPDATE_REVISION
+    )
 
 
 def _is_created_at_once(pod: ObjectName, stateful_set: StoredObject) -> bool:

@@ -120,6 +120,7 @@ class ClusterStates:
     def __init__(self, records: ComparedRecords, keys: ClusterKeys, *, now: datetime) -> None:
         self.now = now
         self.is_current = records.is_current and records.diverged_before is None
+        self.has_diverged = records.diverged_before is not None
         self.unreadable: set[ObjectName] = set()
         self._restored = records.restored
         self._newer = records.newer if records.newer is not None else {}

@@ -19,19 +19,26 @@ _SERVICE = (ObjectField(2, "clientConfig"), ObjectField(1, "service"))
 _ENDPOINT_NODES = (ObjectField(2, "endpoints"), ObjectField(6, "nodeName"))
 
 
-def find_stranded_workloads(pods: PodChanges, lost_nodes: Collection[str]) -> dict[ObjectName, set[str]]:
-    """Return the lost Nodes that each Deployment and StatefulSet has left since the restore point."""
-    nodes = defaultdict(set)
-    for pod in (pods.departed | pods.evicted).values():
-        if pod.node in lost_nodes and pod.workload is not None and pod.workload.resource != "daemonsets":
-            nodes[pod.workload].add(pod.node)
-    return nodes
+class StrandedWorkloads:
+    """The Deployments and StatefulSets that have left lost Nodes since the restore point.
 
+    A pod with a claim is not evicted. Its Node may only have a stopped kubelet, which keeps an old version from starting.
+    """
 
-def check_stranded_workloads(stranded: dict[ObjectName, set[str]]) -> Iterator[Effect]:
-    for name, nodes in stranded.items():
-        is_evicted = name.resource == "deployments"
-        yield Effect(EffectCode.POD_STRANDED, name, f"on {', '.join(sorted(nodes))}", is_prevented=is_evicted)
+    def __init__(self, pods: PodChanges, lost_nodes: Collection[str]) -> None:
+        self._nodes: dict[tuple[ObjectName, bool], set[str]] = defaultdict(set)
+        for pod in (pods.departed | pods.evicted).values():
+            if pod.node in lost_nodes and pod.workload is not None and pod.workload.resource != "daemonsets":
+                is_evicted = pod.workload.resource == "deployments" and not pod.has_claims
+                self._nodes[pod.workload, is_evicted].add(pod.node)
+
+    @property
+    def evicted_from(self) -> set[str]:
+        return {node for (_, is_evicted), nodes in self._nodes.items() if is_evicted for node in nodes}
+
+    def effects(self) -> Iterator[Effect]:
+        for (name, is_evicted), nodes in self._nodes.items():
+            yield Effect(EffectCode.POD_STRANDED, name, f"on {', '.join(sorted(nodes))}", is_prevented=is_evicted)
 
 
 def check_webhooks(states: ClusterStates, lost_nodes: Collection[str]) -> Iterator[Effect]:

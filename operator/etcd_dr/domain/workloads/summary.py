@@ -161,7 +161,10 @@ def follow_up_tasks(impact: WorkloadImpact, *, source_flags: str) -> Iterator[st
             "An older retention policy can delete snapshots."
         )
     if downgraded := impact.unprevented(EffectCode.DOWNGRADED):
-        yield f"Check the downgraded workloads: {format_objects(downgraded)}."
+        yield hint(
+            f"Check the downgraded workloads: {format_objects(downgraded)}.",
+            "If you have stopped a kubelet, set the newer image before you start it again.",
+        )
     if skipped := impact.unprevented(EffectCode.RESULT_REVERTED):
         yield hint(
             f"Check the results of the runs that were not repeated: {format_objects(skipped)}.",

@@ -22,7 +22,7 @@ _CLAIM = (SPEC, ObjectField(4, "claimRef"))
 _CLAIM_NAMESPACE = (*_CLAIM, ObjectField(2, "namespace"))
 _CLAIM_NAME = (*_CLAIM, ObjectField(3, "name"))
 _CLAIM_UID = (*_CLAIM, ObjectField(4, "uid"))
-_VOLUME_NAME = (SPEC, ObjectField(3, "volumeName"))
+VOLUME_NAME = (SPEC, ObjectField(3, "volumeName"))
 _WHEN_SCALED = (SPEC, ObjectField(10, "persistentVolumeClaimRetentionPolicy"), ObjectField(2, "whenScaled"))
 FIRST_ORDINAL = (SPEC, ObjectField(11, "ordinals"), ObjectField(1, "start"))
 _ATTACHED_VOLUME = (SPEC, ObjectField(2, "source"), ObjectField(1, "persistentVolumeName"))
@@ -58,7 +58,7 @@ def check_volumes(states: ClusterStates, deletions: PendingDeletions) -> RuleRes
         elif before is not None and after is None:
             yield Effect(EffectCode.VOLUME_RETURNS, name, _describe_claim(before))
     for name, before, after in states.changes("persistentvolumeclaims"):
-        if after is not None and after.body.text(*_VOLUME_NAME) and (before is None or before.uid != after.uid):
+        if after is not None and after.body.text(*VOLUME_NAME) and (before is None or before.uid != after.uid):
             yield Effect(EffectCode.VOLUME_FORGOTTEN, name)
 
 
@@ -156,7 +156,7 @@ def _check_unreadable_volumes(states: ClusterStates, deletions: PendingDeletions
             if states.newer_record(claim_name) is not None:
                 causes[claim_name] = "it has changed, and is unreadable"
             continue
-        name = ObjectName("persistentvolumes", "", claim.body.text(*_VOLUME_NAME))
+        name = ObjectName("persistentvolumes", "", claim.body.text(*VOLUME_NAME))
         if name in unreadable and (cause := deletions.cause(claim_name, claim)):
             causes[name] = f"{cause}, and the reclaim policy is unreadable"
     yield from (Effect(EffectCode.VOLUME_ENDANGERED, name, cause) for name, cause in causes.items())

@@ -9,17 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 
-from etcd_dr.domain.recovery.execution.journal import RecoveryState
+from etcd_dr.domain.recovery.execution.journal import EntryKind, RecoveryState
 from etcd_dr.domain.recovery.reporting.platform import ReportingRules
 from etcd_dr.domain.recovery.reporting.report import with_availability
 from etcd_dr.domain.recovery.steps import FetchSnapshot
 from etcd_dr.domain.text import format_count
 from etcd_dr.domain.workloads.availability import WorkloadAvailability
 from etcd_dr.domain.workloads.expected import RestoredCluster
-from etcd_dr.domain.workloads.readiness import DELETED_REASON
+from etcd_dr.domain.workloads.readiness import FINAL_REASONS
 from etcd_dr.errors import ApiUnreachable, Cancelled, EtcdDrError, KubernetesError
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.kubernetes import ApiAccess, WorkloadApi
@@ -110,7 +110,7 @@ class _Check:
         try:
             with ExitStack() as stack:
                 self._watch(*self._connect(stack))
-        except Cancelled:
+        except (Cancelled, KeyboardInterrupt):  # A second Ctrl-C interrupts a request.
             notes = (*self._result.notes, "the wait was skipped")
             return self._result.model_copy(update={"notes": notes})
         except _NoAccess as error:
@@ -192,7 +192,7 @@ class _Check:
                 self._result = WorkloadAvailability(
                     checked_at=self._clock.now(), notes=self._list_notes(cluster), evicted_pods=stranded.evicted_count
                 ).with_workloads(statuses)
-                is_settled = all(workload.reason == DELETED_REASON for workload in self._result.missing)
+                is_settled = all(workload.reason in FINAL_REASONS for workload in self._result.missing)
             # A controller needs a moment to pass a pod's status on, so one observation is not enough.
             if is_settled and was_settled:
                 return
@@ -211,9 +211,18 @@ class _Check:
             self._waiting.context,
             revision=max(int(revision or 0) for revision in revisions) + 1,  # The edits have the next revision.
             restored_at=restored_at,
-            synced_at=(self._clock.now() if self._has_waited else restored_at) + _KUBELET_SYNC,
+            synced_at=self._api_started_at() + _KUBELET_SYNC,
             has_restarted_kubelets=bool(report.kubernetes.get("pod_ran_on")),
         )
+
+    def _api_started_at(self) -> datetime:
+        """Return the first time at which an API server is known to have served the restored data."""
+        report = self._outcome.report
+        checks = {step.id for step in self._outcome.plan.steps if step.checks_kubernetes}
+        times = [entry.at for entry in report.timeline if entry.step in checks and entry.kind == EntryKind.DONE]
+        if times and not report.kubernetes.get("not_asked"):
+            return min(times)
+        return report.ended_at if report.ended_at is not None and not self._seconds else self._clock.now()
 
     def _list_notes(self, cluster: RestoredCluster) -> tuple[str, ...]:
         notes = []

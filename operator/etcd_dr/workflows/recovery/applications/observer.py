@@ -74,7 +74,7 @@ class WorkloadObserver:
             verdict = judge_by_status(entry, workload, doubt=doubt)
             is_small_cluster = len(expected) <= _MAX_POD_LISTS // 2
             needs_pods = is_small_cluster or verdict.status.state is not WorkloadState.AVAILABLE
-            if workload is not None and needs_pods and pod_lists < _MAX_POD_LISTS:
+            if workload is not None and workload.counts.desired and needs_pods and pod_lists < _MAX_POD_LISTS:
                 self.context.raise_if_cancelled()
                 pod_lists += 1
                 pods = self.api.list("pods", name.namespace, labels=workload.selector)

@@ -1,19 +1,23 @@
 """Evicts the Deployment pods that a restore has returned to lost machines.
 
 Kubernetes would do the same five minutes later. A pod is evicted only if its Node was already lost before the restore,
-and if Kubernetes has itself decided to evict the Node's pods. The deletion is graceful, so the pod's volumes stay attached.
+and if Kubernetes has itself decided to evict the Node's pods. Pods with a claim or with a longer toleration are left alone.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from contextlib import suppress
 
 from etcd_dr.domain.nodes.node_objects import UNREACHABLE_TAINT
 from etcd_dr.domain.objects.stored import StoredObject
+from etcd_dr.domain.workloads.pods import has_volumes
 from etcd_dr.errors import KubernetesError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.kubernetes import WorkloadApi
+
+_DEFAULT_TOLERATION_SECONDS = 300
 
 
 class StrandedPods:
@@ -51,9 +55,9 @@ def _can_evict(pod: StoredObject) -> bool:
     owner = pod.controller
     if pod.is_terminating or owner is None or (owner.group, owner.kind) != ("apps", "ReplicaSet"):
         return False
-    return not any(
+    return not has_volumes(pod.body) and not any(
         toleration.get("key", "") in ("", UNREACHABLE_TAINT)
         and toleration.get("effect", "") in ("", "NoExecute")
-        and "tolerationSeconds" not in toleration
+        and toleration.get("tolerationSeconds", math.inf) > _DEFAULT_TOLERATION_SECONDS
         for toleration in pod.body.content["spec"].get("tolerations") or ()
     )
