@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import re
 import shlex
+from base64 import b64decode
 from pathlib import Path
 
 import pytest
 
 from builders.upgrade import cluster_objects
-from builders.workloads import SYSTEM_NAMESPACES, entry, node, volume
+from builders.workloads import SYSTEM_NAMESPACES, entry, make, node, volume
 from etcd_dr.hints import hint_commands
+from fakes.encrypted_values import encrypt_value
+from real.lost_objects import open_admin_api
 from real.peers.talos.kubernetes_data import write_kubernetes_data
+from real.peers.talos.machine_config import lookup
 from real.peers.talos.talosctl_program import run_talosctl
 from real.talos_harness import SAVED_VALUE
 from real.talos_site import Site, new_node
@@ -55,6 +59,25 @@ def test_bootstraps_with_the_changes_that_protect_workloads(talos_simulator, tmp
     assert result.document["report"]["workloads"]["compared_with"] == "the running cluster"
     assert site.simulator.get(key) == newer_node
     assert b"Retain" in site.simulator.get(entry(volume())[0])
+
+
+def test_uses_the_keys_and_the_kubeconfig_of_the_nodes_for_the_workloads(talos_simulator, kube_apiserver, tmp_path):
+    """The API server has its own etcd, in which the Deployment of the restore point does not exist."""
+    site = Site(talos_simulator(nodes=1), tmp_path)
+    site.simulator.forward_to_kubernetes(kube_apiserver.url, kube_apiserver.admin_tls)
+    with open_admin_api(kube_apiserver) as api:
+        system = api.get("/api/v1/namespaces/kube-system")
+    secret = b64decode(lookup(site.simulator.machines[0].node.config.main, "cluster.secretboxEncryptionSecret"))
+    web = make("Deployment", "web", spec={"replicas": 1}, status={"readyReplicas": 1})
+    for key, value in map(entry, (system, make("Namespace", "default"), web)):
+        site.simulator.put(key, encrypt_value("secretbox", secret, name="key2", value=value))
+    site.back_up(role="os:etcd:backup")
+
+    result = site.restore("latest", "--allow-data-loss", "--talosconfig", site.simulator.talosconfig())
+
+    assert result.status == 0, result.err
+    [workload] = result.document["report"]["availability"]["workloads"]
+    assert (workload["name"], workload["reason"]) == ("web", "it no longer exists")
 
 
 @pytest.mark.suite("integration")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -52,6 +52,9 @@ class TalosAccess(PlatformAccess):
     def read_key_files(self, node: str, execution: RecoveryExecution) -> list[bytes]:
         with open_talos_node(execution, node) as connection:
             return [connection.machine_config(deadline=execution.limits.call_deadline)]
+
+    def list_nodes(self, ports: RecoveryPorts) -> Sequence[str]:
+        return self.fleet.nodes()
 
     def api_access(self, node: str, ports: RecoveryPorts) -> ApiAccess:
         with closing(self.fleet.open(node)) as connection:

@@ -6,7 +6,7 @@ outcome of the recovery.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -32,6 +32,7 @@ from etcd_dr.workflows.recovery.steps.workload_step import restored_clusters
 _INTERVAL_SECONDS = 2.0
 _KUBELET_SYNC = timedelta(seconds=60)
 """After an outage, a kubelet can wait this long before it lists its pods again (client-go, reflector.go)."""
+_LASTING_FAULTS = ("dropped", "certificate")
 _NO_ACCESS = "no kubeconfig of the restored cluster is available. Specify one in KUBECONFIG"
 
 
@@ -81,9 +82,11 @@ def check_workloads(outcome: RecoveryOutcome, ports: RecoveryPorts, *, kubeconfi
 
 
 class _NoAccess(Exception):
-    def __init__(self, reason: str, *, is_temporary: bool) -> None:
+    """`wait_seconds` is how long after the start of the check another attempt may still succeed."""
+
+    def __init__(self, reason: str = _NO_ACCESS, *, wait_seconds: float = 0.0) -> None:
         super().__init__(reason)
-        self.is_temporary = is_temporary
+        self.wait_seconds = wait_seconds
 
 
 class _Check:
@@ -115,6 +118,8 @@ class _Check:
             return self._result.model_copy(update={"notes": notes})
         except _NoAccess as error:
             return WorkloadAvailability(checked_at=self._clock.now(), problem=str(error))
+        except Exception as error:  # noqa: BLE001 - the summary of the finished recovery must still be printed
+            return WorkloadAvailability(checked_at=self._clock.now(), problem=f"the check failed: {error!r}")
         return self._result
 
     def _wait(self, *, limit_seconds: float, seconds: float = _INTERVAL_SECONDS) -> bool:
@@ -138,12 +143,11 @@ class _Check:
                     return self._identify(access, stack)
                 except _NoAccess as error:
                     errors.append(error)
-            # The server in a kubeconfig may belong to another cluster, so it does not get the entire time.
-            if not any(error.is_temporary for error in errors) or not self._wait(limit_seconds=self._seconds / 2):
-                raise next(iter(errors), _NoAccess(_NO_ACCESS, is_temporary=False))
+            if not self._wait(limit_seconds=max((error.wait_seconds for error in errors), default=0.0)):
+                raise next(iter(errors), _NoAccess())
 
     def _list_accesses(self) -> Iterator[ApiAccess | Path]:
-        for node in self._ports.access.list_nodes(self._outcome.plan, self._ports):
+        for node in self._list_nodes():
             try:
                 access = self._ports.access.api_access(node, self._ports)
             except Cancelled:
@@ -155,20 +159,33 @@ class _Check:
         if self._kubeconfig is not None:
             yield self._kubeconfig
 
+    def _list_nodes(self) -> Sequence[str]:
+        """Return the known nodes that the plan has recovered. A later command can know them by other names."""
+        try:
+            known = self._ports.access.list_nodes(self._ports)
+        except Cancelled:
+            raise
+        except EtcdDrError:
+            return ()
+        return [node for node in known if node in self._outcome.plan.required_nodes] or known
+
     def _identify(self, access: ApiAccess | Path, stack: ExitStack) -> tuple[WorkloadApi, RestoredCluster]:
         if self._ports.workloads is None:
-            raise _NoAccess(_NO_ACCESS, is_temporary=False)
+            raise _NoAccess
         try:
             api = stack.enter_context(closing(self._ports.workloads(access)))
             system = api.get("namespaces", "", "kube-system")
         except EtcdDrError as error:
-            is_starting = isinstance(error, ApiUnreachable) and not error.context.get("reason")
-            raise _NoAccess(f"cannot use the Kubernetes API: {error}", is_temporary=is_starting) from error
+            is_starting = isinstance(error, ApiUnreachable) and error.context.get("reason") not in _LASTING_FAULTS
+            # The server in a kubeconfig may belong to another cluster, so it does not get the entire time.
+            seconds = self._seconds if isinstance(access, ApiAccess) else self._seconds / 2
+            reason = f"cannot use the Kubernetes API: {error}"
+            raise _NoAccess(reason, wait_seconds=seconds if is_starting else 0.0) from error
         for cluster in self._clusters:
             is_own_node = isinstance(access, ApiAccess) and len(self._clusters) == 1 and not cluster.uid
             if is_own_node or (system is not None and system.uid == cluster.uid):
                 return api, cluster
-        raise _NoAccess(_NO_ACCESS, is_temporary=False)
+        raise _NoAccess
 
     # Observing the workloads
 

@@ -126,10 +126,8 @@ class PlatformAccess:
         bodies = (machine.read_file(path, limit_bytes=_MAX_KEY_FILE_BYTES, deadline=deadline) for path in paths)
         return list(filter(None, bodies))
 
-    def list_nodes(self, plan: Plan, ports: RecoveryPorts) -> Sequence[str]:
-        """Return the nodes of a finished recovery. A later command can know them by other names than the plan."""
-        known = [node.name for node in ports.control_plane.nodes] if ports.control_plane is not None else []
-        return known if known and set(known).isdisjoint(plan.required_nodes) else plan.required_nodes
+    def list_nodes(self, ports: RecoveryPorts) -> Sequence[str]:
+        return [node.name for node in ports.control_plane.nodes] if ports.control_plane is not None else []
 
     def api_access(self, node: str, ports: RecoveryPorts) -> ApiAccess | None:
         """Return administrator access to a node's API server, or None if the node provides none."""
