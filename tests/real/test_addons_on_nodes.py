@@ -69,3 +69,5 @@ def test_cert_manager_works_after_a_restore(cert_manager_build: Path, make_site:
     parse_certificate(cert_manager.secrets()["shop"]).verify_directly_issued_by(old_ca)
 
     assert re.search(r"\bworkloads +([1-9]\d*) of \1 are available", screen), screen
+    recovery_id = re.search(r"recovery (\S+) started", screen)[1]
+    assert re.search(r"\bworkloads +([1-9]\d*) of \1 are available", succeed(user, f"recover status {recovery_id}"))

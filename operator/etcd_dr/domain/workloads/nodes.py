@@ -105,10 +105,13 @@ def _check_removed_nodes(
     removed: Mapping[ObjectName, StoredObject], taken_ranges: Collection[_Network], deleted_nodes: Collection[str]
 ) -> RuleResults:
     for name, node in removed.items():
-        yield Effect(EffectCode.NODE_RETURNS, name, is_prevented=name.name in deleted_nodes)
         if name.name in deleted_nodes:
+            yield Effect(EffectCode.NODE_RETURNS, name, is_prevented=True)
             yield Edit(name, None, "delete it, as confirmed")
-        elif _overlaps(node, taken_ranges):
+        elif not _overlaps(node, taken_ranges):
+            yield Effect(EffectCode.NODE_RETURNS, name)
+        else:
+            yield Effect(EffectCode.NODE_RETURNS, name, "without its pod range")
             body = node.body.without(*_POD_RANGE).without(*_POD_RANGES)
             yield Edit(name, node.with_body(body), "release its pod ranges, which a newer Node uses")
 
