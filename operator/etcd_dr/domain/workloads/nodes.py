@@ -1,6 +1,6 @@
-"""Keeps the Nodes that have joined, and finds those that are lost.
+"""Keeps the Nodes that have joined, and finds the lost Nodes.
 
-A restore neither brings back a machine nor removes one. If a Node is forgotten, an autoscaler terminates its machine,
+A restore does not create or remove machines. If a Node is forgotten, an autoscaler terminates its machine,
 and another Node gets its pod range. A control-plane Node registers again without the taint that protects its keys.
 """
 

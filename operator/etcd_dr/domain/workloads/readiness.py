@@ -45,11 +45,11 @@ def name_of(stored: StoredObject) -> ObjectName:
 
 @dataclass(slots=True)
 class NodeReports:
-    """What the kubelets have reported since the restore.
+    """The Nodes, grouped by their reports since the restore.
 
     Attributes:
         revision: The highest revision in the restored data.
-        silent: The Nodes that have not reported, and that Kubernetes still takes for ready.
+        silent: The Nodes that have not reported, and that Kubernetes still shows as ready.
         down: The Nodes that Kubernetes has marked as not ready.
         reporting: All other Nodes.
         synced: The reporting Nodes whose kubelets have had time to correct the status of their pods.

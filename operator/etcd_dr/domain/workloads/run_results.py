@@ -1,4 +1,4 @@
-"""Names the objects that a skipped Job may have written, such as a renewed token. The restore reverts them."""
+"""Reports the objects that a skipped Job may have written, such as a renewed token. The restore reverts them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Names the pods that return to lost machines, and the admission webhooks that are down with them.
+"""Reports the pods that return to lost machines, and the admission webhooks that depend on those pods.
 
 No pod is moved in the restored data. `workflows/recovery/applications/stranded_pods.py` evicts those of Deployments.
 """

@@ -52,7 +52,7 @@ class WorkloadObserver:
     has_restarted_kubelets: bool
 
     def observe(self, expected: Sequence[ExpectedWorkload] | None) -> list[WorkloadStatus]:
-        """Return the state of the expected workloads, or of all that should have pods if `expected` is None."""
+        """Return the state of the expected workloads. If `expected` is None, check every workload that wants pods."""
         is_synced = self.context.clock.now() >= self.synced_at
         nodes = self._read_nodes(is_synced=is_synced)
         workloads = self._read_workloads()
