@@ -327,6 +327,7 @@ def test_readiness_promises_reprovisioning_exactly_if_the_restore_accepts_the_se
     [
         (kubeadm_settings(etcd=EXTERNAL_ETCD), "rebuild.external_etcd", ReprovisionAnswer.UNKNOWN),
         (kubeadm_settings(kubernetesVersion="v1.37.0"), "rebuild.version_conflict", ReprovisionAnswer.NO),
+        (kubeadm_settings(kubernetesVersion="v1.38.0"), "rebuild.version_conflict", ReprovisionAnswer.NO),
         (kubeadm_settings(etcd={"local": {"imageTag": "3.4.13-0"}}), "rebuild.version_conflict", ReprovisionAnswer.NO),
         (kubeadm_settings() | DAMAGED_SETTINGS[1], "rebuild.settings_unreadable", ReprovisionAnswer.NO),
     ],

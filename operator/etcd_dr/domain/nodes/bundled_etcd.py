@@ -23,6 +23,7 @@ KUBEADM_RELEASES: Mapping[int, Sequence[tuple[int, str]]] = {
     35: ((0, "3.6.6"),),
     36: ((0, "3.6.8"),),
     37: ((0, "3.7.0"),),
+    38: ((0, "3.7.3"),),  # as of v1.38.0-rc.0
 }
 TALOS_RELEASES: Mapping[int, Sequence[tuple[int, str]]] = {
     8: ((0, "3.5.16"), (4, "3.5.17")),

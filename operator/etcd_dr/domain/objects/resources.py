@@ -4,7 +4,7 @@ An object's storage version may no longer be served. Another version of the same
 because Kubernetes keeps protobuf field numbers stable. This module handles the exceptions:
 
 - Some kinds have moved to another API group.
-- CRDs are stored as `apiextensions.k8s.io/v1beta1` in every release up to 1.37, but that version was removed from the
+- CRDs are stored as `apiextensions.k8s.io/v1beta1` in every release up to 1.38, but that version was removed from the
   API in 1.22. In v1, several fields moved into `spec.versions`.
 - An empty PodDisruptionBudget selector matches no pods before v1, but all pods in v1. An absent selector matches none.
 - Ingress backends use different fields in v1 (networking/v1beta1 and v1, types.go).

@@ -46,6 +46,8 @@ def test_etcd_version_is_parsed_identically_on_every_platform(platform: str) -> 
         ("1.33.0-rc.1", "static-pod", "3.5.21", "Kubernetes 1.33.0"),
         ("kubernetes-1.34", "", "3.6.5", "Kubernetes 1.34"),
         ("K8s 1.37", "systemd", "3.7.0", "Kubernetes 1.37"),
+        ("1.38", "static-pod", "3.7.3", "Kubernetes 1.38"),
+        ("v1.38.0-rc.0", "static-pod", "3.7.3", "Kubernetes 1.38.0"),
         ("1.32.9", "static-pod", "3.5.16", "Kubernetes 1.32.9"),
         ("1.32.10", "static-pod", "3.5.24", "Kubernetes 1.32.10"),
         ("1.12", "talos", "3.6.14", "Talos 1.12"),
