@@ -11,6 +11,7 @@ from etcd_dr.domain.object_keys import (
     detect_cluster_prefixes,
     events_folder,
     guess_prefix,
+    is_built_in_group,
     is_event,
     normalize_etcd_prefix,
     possible_prefixes,
@@ -273,3 +274,10 @@ def test_selector_filters_keys_without_reading_values() -> None:
     assert not by_name.may_match_key(b"/registry/configmaps/shop/other")
     assert by_definition.may_match_key(b"/registry/example.com/widgets/shop/a")
     assert not by_definition.may_match_key(b"/registry/configmaps/shop/web")
+
+
+@pytest.mark.parametrize(
+    ("group", "is_built_in"), [("lifecycle.k8s.io", True), ("apps", True), ("gateway.networking.k8s.io", False)]
+)
+def test_distinguishes_built_in_groups_from_custom_groups(group: str, is_built_in: bool) -> None:
+    assert is_built_in_group(group) is is_built_in
