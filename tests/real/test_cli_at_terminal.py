@@ -209,7 +209,9 @@ def test_health_watch_exits_when_its_pipe_is_closed(tmp_path: Path, closed_endpo
 @pytest.fixture
 def demo(etcd_binaries: EtcdBinaries, tmp_path: Path) -> Iterator[psutil.Popen]:
     command = [sys.executable, "-m", "etcd_dr.cli", "demo", "--etcd-dir", etcd_binaries.etcd.parent]
-    with psutil.Popen(command, env={**os.environ, "TMPDIR": str(tmp_path)}, stdout=PIPE, stderr=PIPE, text=True) as run:
+    # The tests expect an empty `tmp_path` afterward, so they also notice files in the home and state directories.
+    directories = dict.fromkeys(("TMPDIR", "HOME", "XDG_STATE_HOME", "STATE_DIRECTORY"), str(tmp_path))
+    with psutil.Popen(command, env={**os.environ, **directories}, stdout=PIPE, stderr=PIPE, text=True) as run:
         yield run
         if run.poll() is None:
             run.kill()
