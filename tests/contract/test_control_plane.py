@@ -42,6 +42,7 @@ from etcd_dr.hints import hint_commands
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.kubernetes import ApiAccess
 from etcd_dr.wiring.nodes import open_control_plane
+from fakes.link_speed import simulate_link
 from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.pods import EtcdStatefulSet
 from real.peers.control_planes import RunningControlPlane, local_plane, static_pod_plane, systemd_plane, wait_for
@@ -297,6 +298,23 @@ class DataContract:
 
         assert machine.database() == expected
 
+    def test_database_arrives_intact_over_a_slow_link(
+        self, machine: Machine, node: RecoveryNode, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        simulate_link(monkeypatch, megabits=1)
+        node.stop_etcd()
+        built = machine.build_data_directory()
+        database = built / "member" / "snap" / "db"
+        expected = database.read_bytes() + b"unused page " * (1 << 16)
+        database.write_bytes(expected)
+
+        node.upload_source(database, lambda _: None)
+        node.stage_data(built)
+        node.set_data_aside()
+        node.place_data(built)
+
+        assert machine.database() == expected
+
     def test_reports_the_space_that_staged_data_holds(self, machine: Machine, node: RecoveryNode) -> None:
         node.stop_etcd()
         built = machine.build_data_directory()
@@ -547,9 +565,11 @@ class RemoteDataContract(RealDataContract):
         machine.member.wait_until_healthy()
         assert not list(machine.member.data_dir.parent.glob("*.partial*"))
 
+    @pytest.mark.parametrize("megabits", [10, 10_000], ids=["compressed", "uncompressed"])
     def test_upload_continues_where_the_connection_dropped(
-        self, machine: RealMachine, node: RecoveryNode, tmp_path: Path
+        self, machine: RealMachine, node: RecoveryNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, megabits: int
     ) -> None:
+        simulate_link(monkeypatch, megabits=megabits)
         source = tmp_path / "source.db"
         source.write_bytes(os.urandom(24 << 20))
         positions = []
@@ -567,6 +587,22 @@ class RemoteDataContract(RealDataContract):
         assert positions[0] > 1 << 20
         node.discard_staged()
         assert not uploaded.parent.exists()
+
+    def test_error_of_the_sender_ends_a_compressed_upload(
+        self, node: RecoveryNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        simulate_link(monkeypatch, megabits=10)
+        source = tmp_path / "source.db"
+        source.write_bytes(os.urandom(4 << 20))
+
+        def fail(position: int) -> None:
+            if position == 2 << 20:
+                raise FileUnreadable("input/output error")
+
+        with pytest.raises(FileUnreadable):
+            node.upload_source(source, fail)
+
+        node.discard_staged()
 
     def test_node_is_unreachable_until_sshd_restarts(self, machine: RealMachine, node: RecoveryNode) -> None:
         machine.plane.hosts["m1"].power_off()

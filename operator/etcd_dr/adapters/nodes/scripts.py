@@ -173,12 +173,28 @@ if [ -f "$fetched/{SNAPSHOT_FILE_NAME}" ]; then echo whole; else stat -c %s -- "
 
 PARTIAL_SOURCE_SIZES = 'stat -c %s -- "$1"/part-* 2>/dev/null || true\n'
 
-# Continues the upload of the source database. Arguments: FETCHED VERSION BLOCK_BYTES FIRST_BLOCK TOTAL_BYTES. An orphan
-# of an earlier attempt does no harm, because it writes the same bytes to the same positions.
+# Prints the first of its arguments that is a working compression program.
+FIND_DECOMPRESSOR = """\
+for program in "$@"; do
+  if [ "$(echo ok | "$program" -c | "$program" -dc)" = ok ]; then printf '%s\\n' "$program"; break; fi
+done 2>/dev/null
+"""
+
+# Continues the upload of the source database. Arguments: FETCHED VERSION BLOCK_BYTES FIRST_BLOCK TOTAL_BYTES
+# DECOMPRESSOR (empty for uncompressed input). An orphan of an earlier attempt does no harm, because it writes the same
+# bytes to the same positions. Not every sh has `pipefail`, so the decompressor's status leaves through descriptor 3.
 UPLOAD_SOURCE = f"""\
 cd -- "$1"
 for other in part-*; do if [ "$other" != "part-$2" ]; then rm -f -- "$other"; fi; done
-if ! said=$(dd of="part-$2" bs="$3" seek="$4" conv=notrunc 2>&1); then printf '%s\\n' "$said" | head -n 1 >&2; exit 1; fi
+save() {{
+  if ! said=$(dd of="part-$2" bs="$3" seek="$4" conv=notrunc 2>&1); then printf '%s\\n' "$said" | head -n 1 >&2; exit 1; fi
+}}
+if [ -z "$6" ]; then
+  save "$@"
+else
+  status=$({{ {{ "$6" -dc || echo "$?" >&3; }} | save "$@"; }} 3>&1)
+  if [ -n "$status" ]; then echo "cannot unpack the upload: $6 exited with status $status" >&2; exit 1; fi
+fi
 if [ "$(stat -c %s -- "part-$2")" != "$5" ]; then exit {EXIT_INTERRUPTED}; fi
 mv -- "part-$2" {SNAPSHOT_FILE_NAME}
 """

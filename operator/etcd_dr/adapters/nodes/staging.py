@@ -1,6 +1,7 @@
 """Prepares a new data directory next to a member's data, which etcd may still be using.
 
-1. The source database is copied to the node. This is the slow part, so it continues where an earlier attempt ended.
+1. The source database is copied to the node. This is the slow part, so it continues where an earlier attempt ended,
+   and it is compressed if the link is slow.
 2. The blocks in which the new data directory differs from the source follow. The node verifies the SHA-256 digests of
    the resulting files. Without a source on the node, the entire directory is sent.
 3. After etcd has stopped, the directory is renamed into place.
@@ -9,12 +10,14 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from etcd_dr.adapters.fetcher import BLOCK_BYTES, CHECKSUMS_FILE_NAME, checksum
 from etcd_dr.adapters.nodes import scripts
+from etcd_dr.adapters.nodes.compression import UPLOAD_COMPRESSIONS, LinkMeter, UploadCompression
 from etcd_dr.adapters.nodes.data_archive import DatabaseDelta, archive_feed, compute_checksums
 from etcd_dr.adapters.nodes.shell import NodeSession
 from etcd_dr.adapters.programs import ProgramResult, StdinFeed, Write
@@ -48,20 +51,16 @@ class StagingArea:
         if remote is None or remote.is_complete:
             return
         size_bytes = database.stat().st_size
-        first_block = remote.received_bytes // BLOCK_BYTES
         # A running etcd exits if it cannot allocate its next WAL file.
         self._check_disk_space(size_bytes - remote.received_bytes + WAL_BYTES, remote.free_bytes)
         self.session.write_file(f"{remote.directory}/{CHECKSUMS_FILE_NAME}", b"\n".join(checksums), mode="600")
-
-        def feed(write: Write) -> None:
-            with database.open("rb") as file:
-                file.seek(first_block * BLOCK_BYTES)
-                while block := file.read(BLOCK_BYTES):
-                    write(block)
-                    on_progress(file.tell())
-
-        arguments = (remote.directory, digest, str(BLOCK_BYTES), str(first_block), str(size_bytes))
-        if self.session.run(scripts.UPLOAD_SOURCE, *arguments, feed=feed).status == scripts.EXIT_INTERRUPTED:
+        send = partial(self._send_remainder, database, digest, on_progress)
+        compression = self._find_compression()
+        link = LinkMeter(compression.max_link_bytes_per_second if compression else 0)
+        is_complete = send(remote, link.until_slow)
+        if not is_complete and link.is_slow and compression and (remote := self._prepare(digest)):
+            is_complete = send(remote, compression.compress, decompressor=compression.program)
+        if not is_complete:
             raise NodeUnreachable("the upload was interrupted", subject=self.session.node)
 
     def fetch_source(self, fetch: Callable[[str], object]) -> None:
@@ -124,6 +123,31 @@ class StagingArea:
         free_bytes = int(blocks) * int(block_bytes) if blocks.isdigit() and block_bytes.isdigit() else None
         return _RemoteSource(directory, free_bytes, received == "whole", int(received) if received.isdigit() else 0)
 
+    def _find_compression(self) -> UploadCompression | None:
+        program = self.session.output(scripts.FIND_DECOMPRESSOR, *UPLOAD_COMPRESSIONS).decode().strip()
+        return UPLOAD_COMPRESSIONS.get(program)
+
+    def _send_remainder(
+        self,
+        database: Path,
+        digest: str,
+        on_progress: Callable[[int], object],
+        remote: _RemoteSource,
+        encode: Callable[[Iterable[bytes]], Iterable[bytes]],
+        *,
+        decompressor: str = "",
+    ) -> bool:
+        """Send the blocks that the node lacks through `encode`, and return whether the node now has all blocks."""
+        first_block = remote.received_bytes // BLOCK_BYTES
+
+        def feed(write: Write) -> None:
+            for chunk in encode(_read_blocks(database, first_block, on_progress)):
+                write(chunk)
+
+        sizes = (str(BLOCK_BYTES), str(first_block), str(database.stat().st_size))
+        result = self.session.run(scripts.UPLOAD_SOURCE, remote.directory, digest, *sizes, decompressor, feed=feed)
+        return result.status != scripts.EXIT_INTERRUPTED
+
     def _compare(self, database: Path, remote: _RemoteSource) -> DatabaseDelta:
         local_checksums, digest = compute_checksums(database)
         remote_checksums = self.session.output(scripts.READ_FILE, f"{remote.directory}/{CHECKSUMS_FILE_NAME}").split()
@@ -144,6 +168,14 @@ class StagingArea:
 
     def _run(self, script: str, *arguments: str, feed: StdinFeed | None = None) -> ProgramResult:
         return self.session.run(script, self.data_dir, self.wal_dir, self.session.recovery_id, *arguments, feed=feed)
+
+
+def _read_blocks(path: Path, first_block: int, on_progress: Callable[[int], object]) -> Iterator[bytes]:
+    with path.open("rb") as file:
+        file.seek(first_block * BLOCK_BYTES)
+        while block := file.read(BLOCK_BYTES):
+            yield block
+            on_progress(file.tell())
 
 
 def _can_link(file: Path, directory: Path) -> bool:
