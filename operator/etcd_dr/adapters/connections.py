@@ -26,6 +26,7 @@ from pydantic import Field
 from etcd_dr.adapters.local_files import read_user_file
 from etcd_dr.config.connections import EtcdSection, suggest_ipv6_brackets
 from etcd_dr.domain.members.observation import Certificate, CertificateRole
+from etcd_dr.domain.ml_dsa import NEWER_OPENSSL_HINT, has_ml_dsa_key, has_ml_dsa_signature, supports_ml_dsa
 from etcd_dr.domain.text import as_utf8, join_host_port
 from etcd_dr.errors import ConfigError, EtcdError
 from etcd_dr.hints import ShellCommand, hint
@@ -185,6 +186,8 @@ class TlsMaterial:
     identity: ClientIdentity | None
     expected_name: str | None
     skips_verification: bool = False
+    uses_ml_dsa: bool = False
+    """Whether the client certificate or a certificate in `ca_file` has an ML-DSA key."""
 
 
 def read_tls_material(section: EtcdSection) -> TlsMaterial:
@@ -193,11 +196,13 @@ def read_tls_material(section: EtcdSection) -> TlsMaterial:
     As in etcdctl, the default is the system CA bundle, not the one built into gRPC. A client certificate that appears
     to have expired is still used, because the member checks expiration against its own clock.
     """
+    uses_ml_dsa = False
     if section.cacert is None:
         ca_pem = _read_system_ca_bundle()
     else:
         ca_pem = _read_file(section.cacert, description="CA file")
-        _parse_certificates(ca_pem, section.cacert, description="CA file")
+        authorities = _parse_certificates(ca_pem, section.cacert, description="CA file")
+        uses_ml_dsa = any(map(has_ml_dsa_key, authorities))
     identity = None
     if section.cert is not None and section.key is not None:
         # Retry once, because the files may have been rotated between reading the certificate and reading the key.
@@ -212,7 +217,22 @@ def read_tls_material(section: EtcdSection) -> TlsMaterial:
                     openssl_hint("Compare it with the public key of the key file", section.key, "pkey -pubout"),
                 ),
             )
-    return TlsMaterial(section.cacert, ca_pem, identity, section.server_name, section.insecure_skip_tls_verify)
+        if has_ml_dsa_key(identity.certificate):
+            _require_ml_dsa_support(identity)
+            uses_ml_dsa = True
+    return TlsMaterial(
+        section.cacert, ca_pem, identity, section.server_name, section.insecure_skip_tls_verify, uses_ml_dsa
+    )
+
+
+def _require_ml_dsa_support(identity: ClientIdentity) -> None:
+    """Raise ConfigError instead of OpenSSL's misleading "ee key too small" or "ca md too weak"."""
+    if not supports_ml_dsa(ssl.OPENSSL_VERSION_INFO):
+        raise ConfigError(
+            f"cannot use the client certificate: ML-DSA is not supported by this Python's {ssl.OPENSSL_VERSION}",
+            subject=str(identity.cert_file),
+            next_step=NEWER_OPENSSL_HINT,
+        )
 
 
 def read_configured_password(section: EtcdSection) -> str:
@@ -357,6 +377,8 @@ def _configure_client(
         context.set_alpn_protocols(list(protocols))
     if material is not None and material.identity is not None:
         identity = material.identity
+        if has_ml_dsa_signature(identity.certificate):
+            _require_ml_dsa_support(identity)
         with _translate_load_errors(identity.cert_file, description="client certificate or its key"):
             files = (identity.cert_file, identity.key_file)
             if any(isinstance(path, InMemoryFile) or not path.is_file() for path in files):

@@ -21,6 +21,7 @@ With password authentication:
 
 from __future__ import annotations
 
+import ssl
 import threading
 from collections.abc import Callable
 from functools import partial
@@ -56,6 +57,7 @@ from etcd_dr.adapters.etcd.proto import rpc_pb2
 from etcd_dr.adapters.etcd.relay import TlsRelay
 from etcd_dr.adapters.member_routing import resolve_endpoint, resolve_etcd_settings
 from etcd_dr.config.connections import EtcdSection
+from etcd_dr.domain.ml_dsa import supports_ml_dsa
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.errors import AccessDenied, EtcdDrError, EtcdError, MemberNotAsked, MemberTimeout
 from etcd_dr.hints import ShellCommand, hint
@@ -239,9 +241,12 @@ class ChannelDialer:
 def _needs_relay(endpoint: Endpoint, material: TlsMaterial | None) -> bool:
     """Return whether the gRPC connection must go through the local relay.
 
-    gRPC cannot connect directly if a tunnel is used or certificate verification is disabled. In both cases, the relay
-    also handles TLS.
+    gRPC cannot connect directly if a tunnel is used, certificate verification is disabled or the member has an ML-DSA
+    key. In these cases, the relay also handles TLS.
     """
+    # With an older OpenSSL, gRPC is the better choice. It can verify an ML-DSA CA's signature on an RSA certificate.
+    if material is not None and material.uses_ml_dsa and supports_ml_dsa(ssl.OPENSSL_VERSION_INFO):
+        return True
     return endpoint.tunnel is not None or (material is not None and material.skips_verification)
 
 

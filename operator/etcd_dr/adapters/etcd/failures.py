@@ -17,6 +17,7 @@ from collections.abc import Collection
 import grpc
 
 from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.ml_dsa import NEWER_OPENSSL_HINT
 from etcd_dr.domain.text import format_count, format_timeout, singular_or_plural
 from etcd_dr.errors import (
     AccessDenied,
@@ -241,16 +242,16 @@ def _classify_connection_error(detail: str, endpoint: str) -> tuple[type[EtcdErr
         # gRPC's BoringSSL supports neither Ed25519 nor P-521 server signatures. Python's OpenSSL supports both, so
         # `explain_connection` cannot reproduce this failure.
         message = (
-            "TLS handshake failed: no common algorithm (possible causes: an unsupported Ed25519 or P-521 server "
-            "key, or a restrictive --cipher-suites setting)"
+            "TLS handshake failed: no common algorithm (possible causes: an unsupported Ed25519, P-521 or ML-DSA "
+            "server key, or a restrictive --cipher-suites setting)"
         )
-        next_step = "Reissue the member's certificate with an RSA or P-256 key. To show the current key type, run:"
-        return (
-            TlsRefused,
-            message,
-            hint(next_step, ShellCommand(f"{openssl_command} </dev/null | openssl x509 -noout -text")),
-            "algorithms",
+        next_step = hint(
+            "If the member has an Ed25519 or P-521 key, reissue its certificate with an RSA or P-256 key. To show the "
+            "current key type, run:",
+            ShellCommand(f"{openssl_command} </dev/null | openssl x509 -noout -text"),
+            NEWER_OPENSSL_HINT,
         )
+        return TlsRefused, message, next_step, "algorithms"
     if any(marker in detail for marker in _TLS_ERROR_MARKERS):
         next_step = hint(
             "Inspect the certificates that the member presents:",

@@ -36,6 +36,7 @@ from kubernetes.config import ConfigException
 
 from etcd_dr.adapters.kubernetes.transport import KubernetesLogin, KubernetesTransport
 from etcd_dr.adapters.network_errors import describe_network_error
+from etcd_dr.domain.ml_dsa import NEWER_OPENSSL_HINT, supports_ml_dsa
 from etcd_dr.errors import (
     ApiDenied,
     ApiSlow,
@@ -102,6 +103,8 @@ _ERRORS_BY_STATUS: dict[int, tuple[type[KubernetesError], str]] = {
 }
 _HTML_TITLE = re.compile(r"<title>\s*([^<]*?)\s*</title>", re.IGNORECASE)
 _CERTIFICATE_ALERT = re.compile(r"ALERT_(CERTIFICATE_EXPIRED|BAD_CERTIFICATE)")  # OpenSSL's names
+# OpenSSL before 3.5 reports these errors for ML-DSA in the client's key, the CA's signature and the server's key.
+_UNKNOWN_ALGORITHM = re.compile(r"EE_KEY_TOO_SMALL|CA_MD_TOO_WEAK|ALERT_HANDSHAKE_FAILURE")
 JSON = "application/json"
 METADATA_LIST = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io,application/json"
 Result = TypeVar("Result")
@@ -576,7 +579,11 @@ def _network_error(error: Exception, *, call: str, subject: str) -> ApiUnreachab
         context["reason"] = "dropped"
     elif "CERTIFICATE_VERIFY_FAILED" in detail:
         context["reason"] = "certificate"
-    return ApiUnreachable(f"{call}: {detail}", subject=subject, next_step=_UNAVAILABLE_HINT, context=context)
+    next_step = _UNAVAILABLE_HINT
+    if _UNKNOWN_ALGORITHM.search(detail) and not supports_ml_dsa(ssl.OPENSSL_VERSION_INFO):
+        detail += f" (possible cause: an ML-DSA key, which this Python's {ssl.OPENSSL_VERSION} does not support)"
+        next_step = hint(_UNAVAILABLE_HINT, NEWER_OPENSSL_HINT)
+    return ApiUnreachable(f"{call}: {detail}", subject=subject, next_step=next_step, context=context)
 
 
 def _has_no_route(error: Exception) -> bool:

@@ -14,6 +14,7 @@ from etcd_dr.domain.kubeadm import reprovision_check
 from etcd_dr.domain.kubeadm.reprovision_files import ReprovisionFiles
 from etcd_dr.domain.kubeadm.settings import KubeadmSettings, endpoint_host
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
+from etcd_dr.domain.ml_dsa import NEWER_OPENSSL_HINT, is_ml_dsa_authority, supports_ml_dsa
 from etcd_dr.domain.nodes.node_objects import NodeObject, find_node, find_old_nodes
 from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.domain.text import join_host_port
@@ -34,6 +35,20 @@ _SETTINGS_ADVICE: dict[str, str] = {
 def check_settings(step: CheckMachines, settings: KubeadmSettings, files: ReprovisionFiles) -> None:
     if problem := next(reprovision_check.check_settings(settings, files, etcd_version=step.etcd_version), None):
         raise RecoveryError(problem.summary, next_step=_SETTINGS_ADVICE[problem.code])
+
+
+def check_key_type(settings: KubeadmSettings, files: ReprovisionFiles, *, openssl_version: Sequence[int]) -> None:
+    """Check that this process could connect to the new machines, whose certificates may have ML-DSA keys."""
+    if supports_ml_dsa(openssl_version):
+        return
+    key_pairs = files.etcd_service.key_pairs if files.etcd_service is not None else ()
+    authorities = [files.optional[pair.authority].body for pair in key_pairs if pair.authority in files.optional]
+    is_configured = str(settings.cluster.get("encryptionAlgorithm", "")).startswith("ML-DSA")
+    if is_configured or any(map(is_ml_dsa_authority, authorities)):
+        raise RecoveryError(
+            "cannot set up the new machines: the cluster uses ML-DSA keys, which this Python's OpenSSL does not support",
+            next_step=NEWER_OPENSSL_HINT,
+        )
 
 
 def check_platform(platform: str, settings: KubeadmSettings) -> None:

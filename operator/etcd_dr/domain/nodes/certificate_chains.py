@@ -10,6 +10,7 @@ from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING
 
+from etcd_dr.domain.ml_dsa import has_ml_dsa_key
 from etcd_dr.domain.nodes.report import HostCertificate
 
 if TYPE_CHECKING:
@@ -79,7 +80,7 @@ def _is_supported(certificate: Certificate) -> bool:
     is_usual_curve = isinstance(key, ec.EllipticCurvePublicKey) and key.key_size >= 256
     return (
         certificate.version is x509.Version.v3
-        and (is_usual_rsa or is_usual_curve)
+        and (is_usual_rsa or is_usual_curve or has_ml_dsa_key(certificate))
         and all(isinstance(extension.value, usual) for extension in extensions if extension.critical)
         and not any(isinstance(extension.value, x509.NameConstraints) for extension in extensions)
     )

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import json
 import posixpath
+import ssl
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from urllib.parse import urlsplit
@@ -182,6 +183,7 @@ def _make_blueprint(
 ) -> Blueprint:
     selection, _ = shared_files(files)
     machine_requirements.check_settings(step, settings, selection)
+    machine_requirements.check_key_type(settings, selection, openssl_version=ssl.OPENSSL_VERSION_INFO)
     if settings.external_etcd:
         step = machine_requirements.with_node_names(step, nodes)
     lost_nodes = find_old_nodes(nodes, lost=step.lost, kept=step.kept, new_names=[new.name for new in step.machines])

@@ -7,7 +7,8 @@ from collections.abc import Mapping, Sequence
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, mldsa, rsa
+from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from etcd_dr.domain.cluster import Member, format_etcd_id
@@ -23,6 +24,7 @@ from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.steps.member_client import open_member_with_quorum
 
 _CATCH_UP_SECONDS = 600.0
+_MlDsaKey = mldsa.MLDSA44PrivateKey | mldsa.MLDSA65PrivateKey | mldsa.MLDSA87PrivateKey
 
 
 def member_files(
@@ -51,9 +53,10 @@ def issue_key_pair(pair: KeyPairPaths, files: Files, *, host_name: str, address:
     """Issue a certificate for servers and clients. It expires with its CA, because nothing would renew it."""
     authority = x509.load_pem_x509_certificate(files[pair.authority].body)
     authority_key = serialization.load_pem_private_key(files[pair.authority_key].body, password=None)
-    if not isinstance(authority_key, rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey):
-        raise RecoveryError("the key of etcd's CA is neither an RSA nor an ECDSA key", subject=pair.authority_key)
-    key = rsa.generate_private_key(public_exponent=65537, key_size=2048)
+    if not isinstance(authority_key, rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey | _MlDsaKey):
+        raise RecoveryError("the key of etcd's CA is not an RSA, ECDSA or ML-DSA key", subject=pair.authority_key)
+    key = _generate_member_key(authority_key)
+    signature_hash = None if isinstance(authority_key, _MlDsaKey) else hashes.SHA256()  # ML-DSA has its own hash.
     names: list[x509.GeneralName] = [x509.DNSName(name) for name in ("localhost", host_name)]
     names += (x509.IPAddress(ipaddress.ip_address(text)) for text in (address, "127.0.0.1", "::1"))
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
@@ -68,11 +71,19 @@ def issue_key_pair(pair: KeyPairPaths, files: Files, *, host_name: str, address:
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
-        .sign(authority_key, hashes.SHA256())
+        .sign(authority_key, signature_hash)
     )
     pem = serialization.Encoding.PEM
     key_body = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     return {pair.certificate: MachineFile(0o600, certificate.public_bytes(pem)), pair.key: MachineFile(0o600, key_body)}
+
+
+def _generate_member_key(authority_key: PrivateKeyTypes) -> rsa.RSAPrivateKey | _MlDsaKey:
+    """Generate an RSA key, unless that would weaken a cluster whose CA has a post-quantum key."""
+    for key_type in (mldsa.MLDSA44PrivateKey, mldsa.MLDSA65PrivateKey, mldsa.MLDSA87PrivateKey):
+        if isinstance(authority_key, key_type):
+            return key_type.generate()
+    return rsa.generate_private_key(public_exponent=65537, key_size=2048)
 
 
 def read_members(step: JoinControlPlane, execution: RecoveryExecution) -> Sequence[Member]:

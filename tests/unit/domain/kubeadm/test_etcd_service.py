@@ -6,9 +6,12 @@ import pytest
 
 from builders.kubeadm_files import API_SERVER, MANIFESTS, PKI, api_server, as_control_plane_files, kubeadm_node
 from etcd_dr.domain.kubeadm.etcd_service import UNIT_FILE, SystemdEtcd
+from etcd_dr.domain.kubeadm.machine_requirements import check_key_type
 from etcd_dr.domain.kubeadm.reprovision_check import check_settings
 from etcd_dr.domain.kubeadm.reprovision_files import select_reprovision_files
 from etcd_dr.domain.kubeadm.settings import KubeadmSettings
+from etcd_dr.errors import RecoveryError
+from fakes.ml_dsa import NEW_OPENSSL, OLD_OPENSSL, create_ml_dsa_authority
 
 SSL = "/etc/ssl/etcd/ssl"
 ENV_FILE = "/etc/etcd.env"
@@ -82,3 +85,14 @@ def test_kubeadms_settings_list_the_surviving_and_the_new_members() -> None:
     settings = SETTINGS.with_external_members(["10.0.0.7"], lost_hosts={"10.0.0.1"})
 
     assert settings.external_etcd["endpoints"] == ["https://10.0.0.2:2379", "https://10.0.0.7:2379"]
+
+
+def test_an_ml_dsa_ca_requires_a_new_openssl() -> None:
+    certificate, key = create_ml_dsa_authority()
+    files = node_files() | {f"{SSL}/ca.pem": certificate, f"{SSL}/ca-key.pem": key}
+    selection = select_reprovision_files(as_control_plane_files(files))
+
+    assert problems(files) == ""
+    check_key_type(SETTINGS, selection, openssl_version=NEW_OPENSSL)
+    with pytest.raises(RecoveryError, match="ML-DSA"):
+        check_key_type(SETTINGS, selection, openssl_version=OLD_OPENSSL)

@@ -8,12 +8,15 @@ from typing import Any
 import pytest
 import yaml
 
+from builders.kubeadm_files import as_control_plane_files, kubeadm_node
 from etcd_dr.domain.kubeadm import machine_requirements
+from etcd_dr.domain.kubeadm.reprovision_files import select_reprovision_files
 from etcd_dr.domain.kubeadm.settings import KubeadmSettings, replace_server
 from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.nodes.api_endpoint import parse_api_endpoint
 from etcd_dr.domain.nodes.node_objects import MachineName, NodeObject
 from etcd_dr.errors import NodeFault, RecoveryError, UsageError
+from fakes.ml_dsa import NEW_OPENSSL, OLD_OPENSSL
 
 FIRST = KubeadmMachine(node="cp1", name="cp1", address="10.0.0.7")
 SECOND = KubeadmMachine(node="cp2", name="cp2", address="10.0.0.8")
@@ -136,3 +139,17 @@ def test_changes_only_the_old_endpoint_in_a_kubeconfig() -> None:
     kubeconfig = "    server: https://old:6443\n    server: https://10.0.0.2:6443\n"
 
     assert replace_server(kubeconfig, "old:6443", "new:443") == kubeconfig.replace("old:6443", "new:443")
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "openssl_version", "is_rejected"),
+    [("RSA-2048", OLD_OPENSSL, False), ("ML-DSA-65", NEW_OPENSSL, False), ("ML-DSA-65", OLD_OPENSSL, True)],
+)
+def test_rejects_a_key_type_that_openssl_cannot_use(
+    algorithm: str, openssl_version: tuple[int, ...], is_rejected: bool
+) -> None:
+    files = select_reprovision_files(as_control_plane_files(kubeadm_node()))
+    cluster = settings(encryptionAlgorithm=algorithm)
+
+    with pytest.raises(RecoveryError, match="ML-DSA") if is_rejected else nullcontext():
+        machine_requirements.check_key_type(cluster, files, openssl_version=openssl_version)
