@@ -160,7 +160,9 @@ def _parse(arguments: Sequence[str]) -> tuple[str, dict[str, Any]]:
     with load_command(name).make_context(name, words, obj=call) as context:
         if context.args or context._protected_args:
             raise click.UsageError("no such subcommand")
-        return name, call.options.specified()
+        values = call.options.specified()
+        selection = context.params.get("snapshot") or ""
+        return name, {**values, "store": selection} if "/" in selection else values  # A path replaces the store.
 
 
 def _missing_options(name: str, values: Mapping[str, Any], run: Run) -> Iterator[str]:

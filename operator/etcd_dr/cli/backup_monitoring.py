@@ -6,17 +6,17 @@ store or running etcd is required. In that case, the results are saved only if `
 
 from __future__ import annotations
 
-import os
 import shlex
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 from datetime import datetime
 from pathlib import Path
 
 import click
 
+from etcd_dr.cli.backup_argument import DEFAULT_BACKUP_DIRECTORIES, find_default_directory
 from etcd_dr.cli.command import NAGIOS_UNKNOWN, Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import STATUS_STYLES, Cell, Page, hint_block, key_value_table, table
@@ -27,7 +27,7 @@ from etcd_dr.cli.snapshots.formatting import verification_cell
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.config.cluster import ExternalBackupsSection
 from etcd_dr.config.stores.argument import parse_store_url, resolve_store
-from etcd_dr.config.stores.directory import exists, is_directory
+from etcd_dr.config.stores.directory import exists
 from etcd_dr.config.target import Target
 from etcd_dr.documents.backup_monitoring import (
     ExternalBackupFileDocument,
@@ -52,19 +52,6 @@ from etcd_dr.wiring.toolset import ConfiguredToolset, make_scan_request
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.backup_monitoring import ExternalBackupReport, check_backups
 
-DEFAULT_BACKUP_DIRECTORIES = (
-    "/var/lib/rancher/rke2/server/db/snapshots",
-    "/var/lib/rancher/k3s/server/db/snapshots",
-    "/opt/rke/etcd-snapshots",
-    "/var/lib/etcd-backups",
-    "/home/core/assets/backup",
-    "/var/lib/etcd-auto-backup",
-    "/etc/kubernetes/cluster-backup",
-)
-"""The default backup directories of RKE2, k3s, RKE and OpenShift.
-
-OpenShift uses separate directories for manual, scheduled and pre-upgrade backups.
-"""
 _VERIFY_COMMAND = "etcd-dr snapshot verify-external"
 _DEFAULT_FILE_LIMIT = 10
 _SEVERITY_LABELS = {Severity.OK: "GOOD", Severity.INFO: "GOOD"}
@@ -173,7 +160,7 @@ def _resolve_location(invocation: Invocation, location: str | None, stack: ExitS
         config = invocation.config()
         if config is not None and any(cluster.external_backups is not None for cluster in config.clusters):
             return _BackupLocation(_configured_target(invocation), saves_results=True)
-        location = _find_default_directory()
+        location = _require_default_directory()
     config = invocation.config()
     try:
         parsed = resolve_store(location, configured_stores=config.stores if config is not None else ())
@@ -240,8 +227,8 @@ def _configured_target(invocation: Invocation) -> Target:
     return target
 
 
-def _find_default_directory() -> str:
-    directory = max(filter(is_directory, DEFAULT_BACKUP_DIRECTORIES), key=_latest_mtime, default=None)
+def _require_default_directory() -> str:
+    directory = find_default_directory()
     if directory is None:
         raise UsageError(
             "no default backup directory was found on this machine (root permissions may be required)",
@@ -253,15 +240,6 @@ def _find_default_directory() -> str:
             context={"looked_at": ", ".join(DEFAULT_BACKUP_DIRECTORIES)},
         )
     return directory
-
-
-def _latest_mtime(location: str) -> float:
-    mtimes = [0.0]
-    for folder, _, names in os.walk(location):
-        for name in names:
-            with suppress(OSError):  # The file may have been deleted since it was listed.
-                mtimes.append(os.lstat(f"{folder}/{name}").st_mtime)
-    return max(mtimes)
 
 
 @dataclass(slots=True)

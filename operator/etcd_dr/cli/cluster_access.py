@@ -19,7 +19,7 @@ from etcd_dr.cli.invocation import Invocation
 from etcd_dr.config.variables import RESERVED_VARIABLES
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.errors import StoreError, StoreFull
+from etcd_dr.errors import SnapshotNotFound, StoreError, StoreFull
 from etcd_dr.hints import hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import ObjectStore
@@ -35,6 +35,10 @@ if TYPE_CHECKING:
 
 _FAST_PATH_OPTIONS = {"store", "cluster", "output", "quiet"}
 """The global options that still allow a directory store to be read without loading the configuration."""
+_COMMANDS_FOR_A_PATH = {
+    "drill run": "etcd-dr drill run {}",
+    "snapshot download": "etcd-dr snapshot download {} --to NEW-FILE",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,6 +179,14 @@ def open_cluster(
             archive = _with_shared_availability(invocation, stack.enter_context(with_copies(archive, target)))
         try:
             yield ClusterAccess(archive, lambda: target)
+        except SnapshotNotFound as error:
+            from etcd_dr.cli.foreign_backups import describe_foreign_backups
+
+            command = _COMMANDS_FOR_A_PATH.get(invocation.command_name, "etcd-dr snapshot verify-external {}")
+            if advice := describe_foreign_backups(target, store, workflow_context, command=command):
+                invocation.remove_store_from_hints()
+                error.next_step = advice
+            raise
         except StoreFull as error:
             from etcd_dr.workflows.snapshots.retention import add_free_space_hint
 

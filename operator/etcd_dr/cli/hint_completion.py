@@ -24,6 +24,10 @@ from etcd_dr.redaction import REDACTED, redact_keys
 
 _DECRYPTING_COMMANDS = {"drill run", "snapshot verify", "snapshot download"}
 """The commands that cannot do their job without the key. `restore` prompts for the key if it needs one."""
+_BACKUP_COMMANDS = {"restore", "drill run", "snapshot download"}
+"""The commands that accept the path of a backup instead of a snapshot ID."""
+_PATH_PATTERN = re.compile(r" (?!-)\S*[/.]")
+_OTHER_SOURCE_PATTERN = re.compile(r"^ [^-]| --at| --revision| latest| \d{8}T\d{6}Z-", re.ASCII)
 _ENCRYPTION_FLAGS = {"--recipient", "--recipients-file", "--no-encryption"}
 _ETCDCTL_PATTERN = re.compile(r"(?<!\S)(?<! -- )etcdctl --endpoints=(?P<url>\S+)")
 """Matches an etcdctl command, unless it follows `kubectl exec POD --`."""
@@ -38,6 +42,20 @@ def _command_pattern() -> re.Pattern[str]:
 
 
 @dataclass(frozen=True, slots=True)
+class SpecifiedBackup:
+    """A backup's shell-quoted path, and the snapshot ID that it has only during this command."""
+
+    argument: str
+    snapshot_id: str
+
+    def add_to(self, command: str, rest: str) -> str:
+        """Return the text after a command's name, with the path instead of the ID or the default snapshot."""
+        rest = rest.replace(self.snapshot_id, self.argument)
+        has_source = self.argument in rest or _OTHER_SOURCE_PATTERN.search(rest)
+        return rest if has_source or command not in _BACKUP_COMMANDS else f" {self.argument}{rest}"
+
+
+@dataclass(frozen=True, slots=True)
 class HintCompleter:
     global_options: Mapping[str, Any] = field(default_factory=dict)
     """The global options that the user specified, keyed by their attribute names in `GlobalOptions`."""
@@ -49,6 +67,7 @@ class HintCompleter:
     """Whether a file or the environment may supply settings. If not, a required option gets a placeholder."""
     lacks_identity: bool = False
     """Whether the backups are known to be encrypted, and no identity is specified or configured."""
+    backup: SpecifiedBackup | None = None
 
     def complete(self, text: str) -> str:
         parts = [
@@ -94,14 +113,17 @@ class HintCompleter:
         return f"etcdctl{options} --endpoints={match['url']}"
 
     def _complete_etcd_dr(self, name: str, rest: str) -> str:
-        args = rest.partition(" | ")[0].split()
-        if "--help" in args:
+        if "--help" in rest.partition(" | ")[0].split():
             return f"etcd-dr {name}{rest}"
+        if self.backup is not None:
+            rest = self.backup.add_to(name, rest)
+        args = rest.partition(" | ")[0].split()
         excluded = set(args)
         if "--plan" in args:
             excluded.add("--new-node")  # The plan specifies its machines.
         missing = [option for option in self._options_for(name) if option.split()[0] not in excluded]
-        if not self.has_configuration:
+        reads_path = name in _BACKUP_COMMANDS and _PATH_PATTERN.match(rest)
+        if not self.has_configuration and not reads_path:
             missing += _placeholders(name, {*args, *(option.split()[0] for option in missing)})
         if self.lacks_identity and name in _DECRYPTING_COMMANDS and "--identity" not in args:
             missing.append("--identity KEYFILE")

@@ -20,7 +20,7 @@ import click
 
 from etcd_dr.cli.command import ProgramCall
 from etcd_dr.cli.global_options import GlobalOptions
-from etcd_dr.cli.hint_completion import HintCompleter, has_configuration
+from etcd_dr.cli.hint_completion import HintCompleter, SpecifiedBackup, has_configuration
 from etcd_dr.cli.output import (
     Document,
     LongDocument,
@@ -71,6 +71,7 @@ class _InvocationCache:
     damaged_sources: dict[str, Document] = field(default_factory=dict)
     new_node_flags: Sequence[str] = ()
     lacks_identity: bool = False
+    backup: SpecifiedBackup | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +97,12 @@ class Invocation:
         return self.process.environment
 
     @property
+    def wal_directory(self) -> Path | None:
+        """The separate WAL directory that etcd's own environment variable specifies, if any."""
+        directory = self.environment.get("ETCD_WAL_DIR")
+        return Path(directory) if directory else None
+
+    @property
     def stdin(self) -> TextIO:
         return self.process.stdin
 
@@ -116,7 +123,14 @@ class Invocation:
             flags_by_command=dict.fromkeys(_PLANNING_COMMANDS, self._cache.new_node_flags),
             has_configuration=has_configuration(self.process),
             lacks_identity=self._cache.lacks_identity,
+            backup=self._cache.backup,
         )
+
+    def remove_store_from_hints(self) -> None:
+        self.options.store = None
+
+    def add_backup_to_hints(self, argument: str, *, snapshot_id: str) -> None:
+        self._cache.backup = SpecifiedBackup(shlex.quote(argument), snapshot_id)
 
     def add_identity_to_hints(self) -> None:
         """Record that the backups are encrypted, so that the commands that read them get a key or a placeholder."""

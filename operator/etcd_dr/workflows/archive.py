@@ -145,6 +145,8 @@ class Archive:
     availability: StoreAvailability = field(default_factory=StoreAvailability, repr=False, compare=False)
     list_members: Callable[[], Sequence[Member]] = field(default=tuple, repr=False, compare=False)
     """Returns the running cluster's members. It is called only if the store also has the snapshots of a clone."""
+    is_temporary: bool = False
+    """Whether the store holds only the backup that the user specified for a restore, and is deleted afterward."""
 
     @property
     def root_urls(self) -> list[str]:
@@ -154,6 +156,10 @@ class Archive:
     @property
     def without_copies(self) -> Archive:
         return replace(self, copies=()) if self.copies else self
+
+    @property
+    def without_temporary(self) -> Archive:
+        return replace(self, copies=tuple(copy for copy in self.copies if not copy.is_temporary))
 
     @property
     def per_store(self) -> tuple[Archive, ...]:

@@ -17,7 +17,8 @@ _ResultT = TypeVar("_ResultT")
 
 
 def with_more_stores(archive: Archive, stores: Sequence[Archive]) -> Archive:
-    return replace(archive, copies=(*archive.copies, *stores))
+    """Return the stores to which a recovery writes."""
+    return replace(archive, copies=(*archive.without_temporary.copies, *stores))
 
 
 def write_to_each_store(

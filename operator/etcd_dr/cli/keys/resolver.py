@@ -6,7 +6,6 @@ no store is configured.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from datetime import UTC, datetime
@@ -18,7 +17,8 @@ from etcd_dr.adapters.context import configure_allocator
 from etcd_dr.cli.cluster_access import open_cluster
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.keys.damage import report_damage
-from etcd_dr.cli.snapshots.parameters import RestorePointOptions, wal_directory
+from etcd_dr.cli.local_source import is_local_source, open_local_source
+from etcd_dr.cli.snapshots.parameters import RestorePointOptions
 from etcd_dr.cli.snapshots.selection import default_selector, parse_choice, read_trusted_catalog, resolve_restore_point
 from etcd_dr.cli.snapshots.status import detect_plain_database
 from etcd_dr.config.target import Target
@@ -30,6 +30,7 @@ from etcd_dr.ports.context import Context
 from etcd_dr.wiring.members import make_scratch
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.workflows.external_backups.locations import BackupSource
 from etcd_dr.workflows.external_backups.unwrap import UnwrappedMember
 from etcd_dr.workflows.history.cluster import ClusterHistory, PrimaryT
 from etcd_dr.workflows.history.databases import (
@@ -39,7 +40,7 @@ from etcd_dr.workflows.history.databases import (
     open_live_snapshot,
     open_stored,
 )
-from etcd_dr.workflows.keys.data_directory import find_data_directory, is_data_directory
+from etcd_dr.workflows.keys.data_directory import find_data_directory
 
 if TYPE_CHECKING:
     from etcd_dr.workflows.history.stored import StoredHistory  # Loads numpy.
@@ -55,7 +56,7 @@ def _open_member_data(
     with suppress(OSError):
         if path.name != "db" and path.is_file():
             return None
-    data_dir = find_data_directory(path, wal=wal_directory(invocation))
+    data_dir = find_data_directory(path, wal=invocation.wal_directory)
     if data_dir is None:
         return None
 
@@ -105,8 +106,7 @@ class DatabaseResolver:
         source = self._from
         if source is None:
             return None
-        is_id = os.sep not in source and "." not in source  # Snapshot IDs contain no dots.
-        return Path(source) if not is_id or Path(source).is_file() or is_data_directory(source) else None
+        return Path(source) if is_local_source(self._invocation, source) else None
 
     @property
     def _selects_cluster(self) -> bool:
@@ -145,16 +145,17 @@ class DatabaseResolver:
 
     @contextmanager
     def _open_reporting_damage(self, path: Path) -> Iterator[OpenDatabase]:
-        with self._open_file(path) as database:
+        with open_local_source(self._invocation, path, self._open_file, self._context) as database:
             if database.damage is not None:
                 self.damage = database.damage
                 report_damage(self._invocation, database.name, database.damage)
             yield database
 
-    def _open_file(self, path: Path) -> AbstractContextManager[OpenDatabase]:
+    def _open_file(self, source: BackupSource) -> AbstractContextManager[OpenDatabase]:
+        path = source.path
         if (opened := _open_member_data(self._invocation, path, self._context)) is not None:
             return opened
-        if detect_plain_database(path) is not None:
+        if not source.entry and detect_plain_database(path) is not None:
             taken_at = parse_backup_name(path.name).taken_at or datetime.fromtimestamp(path.stat().st_mtime, UTC)
             return open_examined(path, name=str(path), taken_at=taken_at, context=self._context)
 
@@ -167,14 +168,14 @@ class DatabaseResolver:
                 path,
                 database,
                 member,
-                wal_dir=wal_directory(self._invocation),
+                wal_dir=self._invocation.wal_directory,
                 directories=tools.directories,
                 scratch=tools.scratch,
                 warn=self._warn,
                 context=self._context,
             )
 
-        return open_file(path, dependencies=tools.with_identities(), open_member=open_member)
+        return open_file(source, dependencies=tools.with_identities(), open_member=open_member)
 
     @contextmanager
     def _open_history(

@@ -37,9 +37,8 @@ def print_dry_run(invocation: Invocation, session: RecoverySession, result: Rest
         workloads=result.workloads,
         clients=result.clients,
     )
-    invocation.print_result(
-        document, _page(invocation, document, reprovision if result.verified is not None else None, verbose=verbose)
-    )
+    is_stored = result.verified is not None and not session.backup_id
+    invocation.print_result(document, _page(invocation, document, reprovision if is_stored else None, verbose=verbose))
     return worst_severity(checks).exit_status
 
 

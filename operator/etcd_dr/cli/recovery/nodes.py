@@ -108,7 +108,9 @@ def _discover_over_ssh(
             return
         notices.pause()
         servers = separate_api_servers(nodes, manifest) if plan is None else []
-        _confirm_addresses(invocation, context, manifest, nodes, from_store, api_servers=servers)
+        _confirm_addresses(
+            invocation, context, manifest, nodes, from_store, api_servers=servers, is_backup=archive.is_temporary
+        )
         confirmed_servers.extend(servers)
         notices.reset()
 
@@ -228,6 +230,7 @@ def _confirm_addresses(
     from_store: Sequence[DiscoveredNode],
     *,
     api_servers: Sequence[DiscoveredNode],
+    is_backup: bool,
 ) -> None:
     """Prompt the user to approve SSH connections to addresses read from the store. Raises Cancelled if declined."""
     if os.geteuid() != 0 and not is_container() and any(is_own_address(node.address) for node in from_store):
@@ -254,7 +257,8 @@ def _confirm_addresses(
         draw(
             screen,
             escape_unprintable(f"Nodes: {'; '.join(groups)}"),
-            "Check that these are your control-plane nodes. Anyone who can write to the store can change the addresses.",
+            "Check that these are your control-plane nodes. Anyone who can write to the "
+            f"{'backup' if is_backup else 'store'} can change the addresses.",
         )
 
     flags = ssh_node_flags(nodes)

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import os
-import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import click
 
+from etcd_dr.cli.backup_argument import is_backup_path
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Screen
@@ -41,9 +41,9 @@ from etcd_dr.cli.recovery.planned_nodes import hints_for_remaining_nodes
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
 from etcd_dr.cli.recovery.terminal_dialog import TerminalDialog
+from etcd_dr.cli.snapshots.parameters import BACKUP_PATH_HELP, RestorePointOptions
 from etcd_dr.config.node_flags import parse_nodes
 from etcd_dr.errors import ConfigError, UsageError
-from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
 from etcd_dr.workflows.recovery.planning.choice import parse_plan_choice
 from etcd_dr.workflows.recovery.restore import RestoreChecks, restore_cluster
@@ -53,9 +53,9 @@ from etcd_dr.workflows.recovery.session import RecoverySession
 @click.command("restore", cls=Command)
 @click.argument(
     "snapshot",
-    metavar="[SNAPSHOT]",
+    metavar="[SNAPSHOT | PATH]",
     required=False,
-    help="Snapshot ID or ID prefix. By default, the latest verified data is restored.",
+    help=f"Snapshot ID or ID prefix. By default, the latest verified data is restored. {BACKUP_PATH_HELP}",
 )
 @restore_at_option
 @restore_revision_option
@@ -98,7 +98,8 @@ def restore(invocation: Invocation, options: RestoreOptions) -> int:
     restore a snapshot. It shows the plan and changes no data until you confirm. Old data is moved aside, not deleted.
 
     Run the command as root on a control-plane node, or on any machine with SSH access to the nodes. No configuration
-    file is required. To restore a snapshot, you need only the store and the decryption key.
+    file is required. To restore a snapshot, you need only the store and the decryption key. To restore a backup
+    of another tool, you need only its path. The backup is not modified.
 
     To replace lost machines, specify blank machines with --new-node. Unless you also select a restore point, the
     command then uses the recovery method that loses the least data.
@@ -116,28 +117,27 @@ def restore(invocation: Invocation, options: RestoreOptions) -> int:
       # Recover the cluster in an outage. To check the prerequisites only, add --dry-run
       etcd-dr restore --store s3://backups/etcd --identity etcd-dr.key
 
+      # Restore a file that etcdctl has saved
+      etcd-dr restore /var/backups/snapshot.db
+
       # Recover the cluster, and replace the lost machine cp2
       etcd-dr restore --identity etcd-dr.key --new-node cp2=10.1.0.2
 
       # Roll a running cluster back to 10:42 UTC, discarding all later writes
       etcd-dr restore --at 10:42 --allow-data-loss
     """
-    if options.snapshot is not None and (os.sep in options.snapshot or "." in options.snapshot):
-        raise UsageError(
-            "the restore command requires a snapshot ID, not a file path",
-            subject=options.snapshot,
-            next_step=hint(
-                "Import the file into a store, then restore the snapshot ID that the import prints:",
-                ShellCommand(f"etcd-dr snapshot import {shlex.quote(options.snapshot)}"),
-            ),
-        )
-    choice = parse_plan_choice(options.plan_flags(), now=datetime.now(UTC))
+    backup = options.snapshot if is_backup_path(invocation, options.snapshot) else None
+    if backup is not None:
+        RestorePointOptions(snapshot=backup, at=options.at, revision=options.revision).reject_restore_point()
+    flags = options.plan_flags()
+    choice = parse_plan_choice(flags if backup is None else replace(flags, snapshot=None), now=datetime.now(UTC))
     is_interactive = not options.yes and invocation.stdin.isatty()
-    if choice.options.selector is not None or options.allow_data_loss:
+    if backup is None and (choice.options.selector is not None or options.allow_data_loss):
         invocation.target(queries_members=False).require_store()
     if not options.dry_run and not options.yes and not is_interactive:
         # An unattended restore without a store always has the exit status of a configuration error.
-        error_type = ConfigError if invocation.target(queries_members=False).store is None else UsageError
+        has_source = backup is not None or invocation.target(queries_members=False).store is not None
+        error_type = UsageError if has_source else ConfigError
         raise error_type(
             "a restore must be confirmed, but standard input is not a terminal",
             next_step="Run the command in a terminal, or add --yes. To check the prerequisites without restoring, "
@@ -154,8 +154,12 @@ def restore(invocation: Invocation, options: RestoreOptions) -> int:
         verbose=options.verbose or options.dry_run,
         new_nodes=options.new_node,
         is_unattended=options.yes,
+        backup=backup,
         lost=() if options.dry_run else _declared_lost(options),  # A dry run has no later probe to rely on.
     ) as session:
+        if session.backup_id:
+            choice = parse_plan_choice(replace(flags, snapshot=session.backup_id), now=datetime.now(UTC))
+            request = replace(request, choice=choice)
         with open_dialog(invocation, session, request, verbose=options.verbose) as dialog:
             result = restore_cluster(session, request, dialog)
         if isinstance(result, RestoreChecks):

@@ -146,7 +146,8 @@ def _state_rows(outcome: RecoveryOutcome) -> Iterator[tuple[str, Cell]]:
         yield from _workload_rows(report.availability, is_complete=False)
     if version := report.kubernetes.get("version"):
         yield "version", str(version)
-    yield "backups", _describe_backups(report)
+    has_store = outcome.ports is None or outcome.ports.has_own_store
+    yield "backups", hint_cell(_describe_backups(report, has_store=has_store))
 
 
 def _workload_rows(availability: WorkloadAvailability, *, is_complete: bool) -> Iterator[tuple[str, Cell]]:
@@ -168,7 +169,7 @@ def _describe_etcd(verification: StepFacts) -> str:
     return f"serving requests on {format_count(members, 'member')}{', with matching hashes' if has_hash else ''}"
 
 
-def _describe_backups(report: RecoveryReport) -> str:
+def _describe_backups(report: RecoveryReport, *, has_store: bool) -> str:
     snapshot_id = report.snapshot.get("snapshot_id")
     saved = f"saved snapshot {snapshot_id}" if snapshot_id else "no snapshot was saved"
     match report.kubernetes.get("operator"):
@@ -176,6 +177,11 @@ def _describe_backups(report: RecoveryReport) -> str:
             return f"{saved}, and the operator is ready"
         case "not ready":
             return f"{saved}, but the operator is not running yet ({report.kubernetes.get('operator_problem')})"
+        case _ if not has_store:
+            return hint(
+                f"{saved}, and etcd-dr knows of no scheduled backups of this cluster. To start them, see:",
+                ShellCommand("etcd-dr docs schedule-backups"),
+            )
         case "not found":
             return f"{saved}. No operator runs in this cluster"
         case _:

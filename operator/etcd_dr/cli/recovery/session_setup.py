@@ -12,18 +12,29 @@ from functools import partial
 from pathlib import Path
 
 from etcd_dr.cli.cluster_access import open_selected_store, resolve_cluster_name
+from etcd_dr.cli.foreign_backups import describe_foreign_backups
 from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen
 from etcd_dr.cli.process import cancel_on_signals, home_directory, whoami
 from etcd_dr.cli.progress import create_progress
+from etcd_dr.cli.recovery.backup_source import open_backup_source
 from etcd_dr.cli.recovery.planned_nodes import complete_report_command
 from etcd_dr.cli.recovery.platform import RecoveryCli
 from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
 from etcd_dr.config.target import Target
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.text import escape_unprintable
-from etcd_dr.errors import ConfigError, EtcdDrError, NodeError, NothingPossible, RecoveryError, StoreError, UsageError
+from etcd_dr.errors import (
+    ConfigError,
+    EtcdDrError,
+    NodeError,
+    NothingPossible,
+    RecoveryError,
+    SnapshotNotFound,
+    StoreError,
+    UsageError,
+)
 from etcd_dr.hints import hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import ObjectStore
@@ -66,6 +77,7 @@ def open_session(
     new_nodes: Sequence[str] = (),
     lost: Collection[str] = (),
     is_unattended: bool = False,
+    backup: str | None = None,
     find_plan: Callable[[RecoverySession], Plan | None] = lambda _: None,
 ) -> Iterator[RecoverySession]:
     """Open the configured store and control plane, and yield a recovery session.
@@ -77,6 +89,7 @@ def open_session(
     `new_nodes` are the values of `--new-node`. If the command runs an existing plan, `find_plan` returns it, so that
     the plan's new machines and its access to the store are used instead. If there are new machines, discovery waits
     only briefly for the nodes in `lost`. If `is_unattended` is set, discovery skips its optional prompt.
+    `backup` is the path or URL of a backup to restore.
 
     Raises UsageError if `changes_cluster` is true and TLS certificate verification is disabled.
     """
@@ -95,9 +108,7 @@ def open_session(
             Screen(invocation.stderr), is_quiet=invocation.options.quiet, prints_summaries=verbose
         )
         context = replace(context, progress=progress)
-        store: ObjectStore | None = None
-        if target.store is not None:
-            target, store = stack.enter_context(open_selected_store(target, context))
+        target, store = _open_store(invocation, target, context, stack, nodes=nodes, has_backup=backup is not None)
         cluster = _resolve_cluster_name(target, store, context, nodes)
         archive = None
         unselected: tuple[Archive, ...] = ()
@@ -125,6 +136,9 @@ def open_session(
         )
         plan = find_plan(session)
         session = session.with_store_access_of(plan)
+        if changes_cluster:
+            session = stack.enter_context(open_backup_source(invocation, session, argument=backup, plan=plan))
+        target, archive = session.target, session.stores
         if plan is not None and plan.new_machines:
             target = RecoveryCli.for_platform(plan.platform).with_planned_nodes(invocation, session, plan)
             lost = plan.lost_nodes
@@ -215,6 +229,35 @@ def _discover_nodes(
         if target.chart_secrets is not None and target.lacks_client_certificate:
             target = target.replace(etcd=None, etcd_error=target.chart_secrets.missing_client_certificate())
         return target, error
+
+
+def _open_store(
+    invocation: Invocation, target: Target, context: Context, stack: ExitStack, *, nodes: NodeSearch, has_backup: bool
+) -> tuple[Target, ObjectStore | None]:
+    if target.store is None:
+        return target, None
+    target, store = stack.enter_context(open_selected_store(target, context))
+    if nodes is NodeSearch.NONE:
+        return target, store
+    advice = describe_foreign_backups(target, store, context, command="etcd-dr restore {}")
+    if advice and has_backup:  # Nothing must be written among another tool's backups.
+        invocation.remove_store_from_hints()
+        return target.replace(store=None), None
+    if advice:
+        stack.enter_context(_advising(invocation, advice))
+    return target, store
+
+
+@contextmanager
+def _advising(invocation: Invocation, advice: str) -> Iterator[None]:
+    """Warn now, because another method may be offered. If none is possible, the advice is also the next step."""
+    invocation.warn(advice)
+    try:
+        yield
+    except (NothingPossible, SnapshotNotFound) as error:
+        invocation.remove_store_from_hints()
+        error.next_step = advice
+        raise
 
 
 @contextmanager

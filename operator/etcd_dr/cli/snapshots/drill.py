@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 import click
 
-from etcd_dr.cli.cluster_access import open_cluster
+from etcd_dr.cli.backup_argument import is_backup_path, local_settings
+from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Cell, Page, StyledText, Table, hint_block, table
 from etcd_dr.cli.parameters import trust_unsigned_option
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.snapshots.formatting import key_file_warning_page, result_cell
-from etcd_dr.cli.snapshots.parameters import RestorePointOptions, restore_point_options
+from etcd_dr.cli.snapshots.parameters import RestorePointOptions, restore_point_or_path_options
 from etcd_dr.cli.snapshots.reprovision_status import reprovision_headline, reprovision_reasons
 from etcd_dr.cli.snapshots.selection import default_selector, parse_choice, read_trusted_catalog, resolve_restore_point
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
@@ -27,6 +29,7 @@ from etcd_dr.domain.members import v2_keys
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.readiness.reprovision import ReprovisionStatus, evaluate_reprovision, without_usable_snapshot
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.selection import Latest, Selector
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import (
     RECOVERY_PHASES,
@@ -39,8 +42,10 @@ from etcd_dr.domain.text import format_count, format_duration, format_timestamp
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import Busy, SnapshotVerificationFailed
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.context import Context
 from etcd_dr.wiring.backups import backup_wiring
 from etcd_dr.wiring.recovery import find_differences
+from etcd_dr.wiring.temporary_store import open_temporary_archive, with_temporary_store
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.readiness.settings import remote_stores
@@ -61,7 +66,7 @@ SnapshotDrill = tuple[Snapshot, Verification]
 
 
 @click.command("drill run", cls=Command)
-@restore_point_options
+@restore_point_or_path_options
 @click.option(
     "--record/--no-record", "should_record", default=True, show_default=True, help="Save the result in the store."
 )
@@ -74,7 +79,8 @@ def run_drill(
 
     Downloads and verifies the snapshot, and restores it to a temporary directory. Then starts etcd on the loopback
     interface and compares its data with the snapshot. The default is the latest verified snapshot. If you specify a
-    point in time between two snapshots, the earlier snapshot is tested first.
+    point in time between two snapshots, the earlier snapshot is tested first. A path requires no store, and its result is
+    not saved.
 
     Exit status: 1 if the snapshot is not restorable, 2 if it is restorable but the restore exceeded `objectives.rto`,
     or 75 if the restored data could not be fully compared.
@@ -83,16 +89,16 @@ def run_drill(
       # Test the latest verified snapshot
       etcd-dr drill run --identity etcd-dr.key
 
+      # Test a file that etcdctl has saved
+      etcd-dr drill run /var/backups/snapshot.db
+
       # Test a point-in-time recovery without saving the result
       etcd-dr drill run --at 10m --no-record
     """
     from etcd_dr.workflows.snapshots.drill import drill_restore  # Loads numpy.
 
-    selector = parse_choice(selection, default=default_selector(trust_unsigned, fallback="latest-verified"))
-    with (
-        cancel_on_signals() as cancellation,
-        open_cluster(invocation, invocation.context(cancellation), all_stores=True) as access,
-    ):
+    with cancel_on_signals() as cancellation, ExitStack() as stack:
+        access, selector = _open_source(invocation, selection, trust_unsigned, invocation.context(cancellation), stack)
         target = access.target
         ports = ConfiguredToolset(
             target, access.context, access.archive, environ=invocation.environment
@@ -108,7 +114,7 @@ def run_drill(
             settings=target.drill,
             objective=target.objectives.rto,
             restore_point=drill_point,
-            record=should_record,
+            record=should_record and not access.archive.is_temporary,
             has_other_stores=bool(target.unselected_stores),
             node_files=backup_wiring(target).read_api_files(target, access.context),
         )
@@ -148,7 +154,7 @@ def run_drill(
             yield hint_block(invocation.hints.complete(difference), label="- ")
         manifests = (other.manifest for other in (snapshot, *reversed(catalog.snapshots)) if other.is_verified)
         yield from key_file_warning_page(invocation, outcome.key_files, others=manifests)
-        if outcome.is_restorable:
+        if outcome.is_restorable and not access.archive.is_temporary:
             yield from reprovision_headline(reprovision)
             yield from reprovision_reasons(invocation, reprovision)
         if outcome.store_error_message:
@@ -159,6 +165,28 @@ def run_drill(
 
     invocation.print_result(_drill_run_document(outcome, differences, reprovision), page())
     return status
+
+
+def _open_source(
+    invocation: Invocation, selection: RestorePointOptions, trusted: Sequence[str], context: Context, cleanup: ExitStack
+) -> tuple[ClusterAccess, Selector]:
+    if selection.snapshot is not None and is_backup_path(invocation, selection.snapshot):
+        selection.reject_restore_point()
+        return _open_backup(invocation, selection.snapshot, context, cleanup), Latest(verified=False)
+    selector = parse_choice(selection, default=default_selector(trusted, fallback="latest-verified"))
+    return cleanup.enter_context(open_cluster(invocation, context, all_stores=True)), selector
+
+
+def _open_backup(invocation: Invocation, argument: str, context: Context, cleanup: ExitStack) -> ClusterAccess:
+    """Import a backup into a temporary store. It may be from any cluster, so it is not compared with any nodes."""
+    from etcd_dr.cli.temporary_import import import_argument  # Loads the readers for archives and the WAL.
+
+    settings = local_settings(invocation).replace(etcd=None, talos=None, control_plane=None)
+    cluster = settings.effective_name
+    directory = cleanup.enter_context(ConfiguredToolset(settings, context).directories.open(expected_bytes=0))
+    import_argument(invocation, argument, directory, target=settings, cluster=cluster, context=context)
+    target = with_temporary_store(settings, directory)
+    return ClusterAccess(open_temporary_archive(directory, cluster, context, cleanup), lambda: target)
 
 
 def _drill_run_document(

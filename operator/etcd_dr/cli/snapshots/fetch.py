@@ -1,7 +1,7 @@
 """The `etcd-dr snapshot download` command, which downloads a restore point as a plain database file.
 
-The command can also extract the control-plane files that are stored with a snapshot, or convert a member's data
-directory into a snapshot file.
+The command can also extract the control-plane files that are stored with a snapshot, or convert another tool's
+backup or a member's data directory into a snapshot file.
 
 With `--to -`, the database is written to standard output and all messages are written to standard error. Because a
 write to a pipe cannot be undone, the last bytes are written only after the digest of the data has been checked against
@@ -13,7 +13,6 @@ again from another store.
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
@@ -23,6 +22,13 @@ from typing import TextIO
 import click
 
 from etcd_dr.adapters.local_files import AtomicFileSink
+from etcd_dr.cli.backup_argument import (
+    find_default_directory,
+    is_backup_path,
+    local_settings,
+    open_place,
+    report_choice,
+)
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
@@ -33,15 +39,14 @@ from etcd_dr.cli.snapshots.parameters import (
     RestorePointOptions,
     overwrite_option,
     reject_special_file,
-    restore_point_options,
-    wal_directory,
+    restore_point_or_path_options,
 )
 from etcd_dr.cli.snapshots.selection import default_selector, parse_choice, read_trusted_catalog, resolve_restore_point
-from etcd_dr.config.target import Target
 from etcd_dr.documents.snapshot_commands import FetchedRestorePointDocument, MemberDataDocument, SnapshotFetchDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.domain.changes.change_log import RestorePoint
 from etcd_dr.domain.cluster import outgrows_default_quota
+from etcd_dr.domain.nodes.distributions import server_from_path
 from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_size, format_timestamp
@@ -58,10 +63,6 @@ _QUOTA_WARNING = (
     "writes. Start the restored member with a larger --quota-backend-bytes, or run `etcdctl defrag` before clients "
     "start writing."
 )
-_ALIASES = ("latest", "latest-verified")
-_SNAPSHOT_ID = re.compile(r"(?!db$)[0-9a-f]+|[0-9][0-9a-ftz-]*", re.IGNORECASE)
-"""Matches the start of a snapshot ID or of its token. `db` is too short for that, and is the name of etcd's file."""
-
 _NO_FILE_HINT = "No file was written. Run the same command again."
 
 
@@ -88,7 +89,7 @@ class SnapshotFetchOptions:
     metavar="DIRECTORY",
     help="Extract the control-plane files that are stored with the snapshot to this new directory.",
 )
-@restore_point_options
+@restore_point_or_path_options
 @click.option(
     "--with-revision-bump",
     "raised",
@@ -107,11 +108,12 @@ def fetch(invocation: Invocation, options: SnapshotFetchOptions) -> None:
     to the second, with --at or any revision with --at-revision. The file is created only if its checksum matches the
     manifest.
 
-    Instead of a snapshot, you can specify the path of a stopped member's data directory, or of its tar or zip archive.
-    The file then contains the member's database and all recoverable writes from its write-ahead log (WAL), even if the
-    database is damaged. This requires etcd and etcdutl of the member's version, but no store or configuration. If
-    you specify --store, a snapshot that the WAL continues can replace the database. The member's files are not
-    modified.
+    A path requires no store or configuration, and its files are not modified. Without a store or an argument, the
+    command uses the standard backup directory of k3s, RKE2, RKE or OpenShift on this machine.
+
+    For a stopped member's data directory or its archive, the file contains the member's database and all recoverable
+    writes from its write-ahead log (WAL), even if the database is damaged. This requires etcd and etcdutl of the
+    member's version. If you specify --store, a snapshot that the WAL continues can replace the database.
 
     The output shows how to restore the file manually, with the options that the snapshot's etcd version supports. These
     options include --bump-revision, because Kubernetes watchers and caches miss changes without a revision bump.
@@ -150,8 +152,8 @@ def fetch(invocation: Invocation, options: SnapshotFetchOptions) -> None:
         invocation = replace(invocation, process=replace(invocation.process, stdout=invocation.stderr))
     elif options.to is not None:
         reject_special_file(Path(options.to))
-    if (source := _local_source(options.selection.snapshot)) is not None:
-        _convert(invocation, source, options, files=files)
+    if (argument := _backup_argument(invocation, options.selection)) is not None:
+        _convert(invocation, argument, options, files=files)
         return
     selector = parse_choice(
         options.selection, default=default_selector(options.trust_unsigned, fallback="latest-verified")
@@ -188,44 +190,49 @@ def fetch(invocation: Invocation, options: SnapshotFetchOptions) -> None:
     invocation.print_result(document, key_value_table(_fetch_rows(document, snapshot, fetched, restore)))
 
 
-def _local_source(argument: str | None) -> Path | None:
-    """Return the argument as a path, unless it selects a stored snapshot."""
-    if not argument or argument.lower() in _ALIASES:
-        return None
-    if _SNAPSHOT_ID.fullmatch(argument):  # A file with this name is probably an earlier download.
-        return Path(argument) if os.path.isdir(Path(argument, "member")) else None  # noqa: PTH112 - never raises
-    return Path(argument) if os.sep in argument or os.path.lexists(argument) else None
+def _backup_argument(invocation: Invocation, selection: RestorePointOptions) -> str | None:
+    """Return the path or URL of the backup to convert, or None to download a stored snapshot."""
+    argument = selection.snapshot
+    if argument is not None:
+        is_data_directory = argument not in ("latest", "latest-verified") and os.path.isdir(Path(argument, "member"))  # noqa: PTH112 - never raises
+        return argument if is_data_directory or is_backup_path(invocation, argument) else None
+    has_store = invocation.configured_target(queries_members=False).store is not None
+    return find_default_directory() if not has_store and selection == RestorePointOptions() else None
 
 
-def _convert(invocation: Invocation, source: Path, options: SnapshotFetchOptions, *, files: FileSink) -> None:
+def _convert(invocation: Invocation, argument: str, options: SnapshotFetchOptions, *, files: FileSink) -> None:
     # Imported here, so that a regular download does not load the readers for archives and the WAL.
     from etcd_dr.workflows.external_backups.convert import ConversionRequest, convert_backup
     from etcd_dr.workflows.snapshots.commit import topology_of
     from etcd_dr.workflows.wal_replay.newest_database import describe_replay
     from etcd_dr.workflows.wal_replay.stored_bases import stored_bases
 
-    selection = options.selection
-    if selection.at or selection.revision is not None or options.control_plane_files or options.trust_unsigned:
+    options.selection.reject_restore_point()
+    if options.control_plane_files or options.trust_unsigned:
         raise UsageError(
-            "--at, --at-revision, --control-plane-files and --trust-unsigned apply only to stored snapshots",
-            subject=str(source),
-            next_step="Specify only --to FILE with a data directory or a file.",
+            "--control-plane-files and --trust-unsigned apply only to the snapshots in a store",
+            subject=argument,
+            next_step="Specify only --to FILE with a path.",
         )
     destination = Path(options.to or "-").absolute()
-    request = ConversionRequest(source, destination, options.overwrite, options.raised, wal_directory(invocation))
+    settings = local_settings(invocation)
     with cancel_on_signals() as cancellation, ExitStack() as stack:
         context = invocation.context(cancellation)
-        toolset = ConfiguredToolset(_local_settings(invocation), context, environ=invocation.environment)
+        toolset = ConfiguredToolset(settings, context, environ=invocation.environment)
+        place = open_place(invocation, argument, stack, toolset)
+        request = ConversionRequest(place, destination, options.overwrite, options.raised, invocation.wal_directory)
         if invocation.options.store is not None:  # Otherwise, a store that is down must not prevent the conversion.
             access = stack.enter_context(open_cluster(invocation, context, all_stores=True))
             snapshots = read_trusted_catalog(access, ()).trusted
             request = replace(request, bases=stored_bases(snapshots, access.archive, decoder=lambda: toolset.decoder))
         converted = convert_backup(request, files=files, dependencies=toolset)
+    report_choice(invocation, converted.resolved)
     is_piped = isinstance(files, _StandardOutput)
     restore = None
     if not is_piped:
         cluster = SourceCluster(converted.version, topology_of(converted.status.stored_members().corrected))
-        restore = restore_instructions(converted.file, cluster, (), server=None, now=context.clock.now())
+        server = server_from_path(converted.resolved.source.name)
+        restore = restore_instructions(converted.file, cluster, (), server=server, now=context.clock.now())
     document = _fetch_document(None, converted.file, restore, (), is_piped=is_piped)
     if (replay := converted.replay) is not None:
         warnings = tuple(describe_replay(replay))
@@ -238,14 +245,6 @@ def _convert(invocation: Invocation, source: Path, options: SnapshotFetchOptions
             yield hint_block(invocation.hints.complete(warning), label="warning: ")
 
     invocation.print_result(document, page())
-
-
-def _local_settings(invocation: Invocation) -> Target:
-    """Return the settings for keys, tools and scratch space. They do not depend on the cluster."""
-    config = invocation.config()
-    if config is not None and config.clusters and invocation.options.cluster is None:
-        invocation = invocation.with_cluster(config.clusters[0].name)
-    return invocation.configured_target(queries_members=False)
 
 
 def _fetch_document(

@@ -20,7 +20,7 @@ from etcd_dr.cli.snapshots.copying import (
     raise_if_copying_was_cancelled,
 )
 from etcd_dr.cli.snapshots.formatting import verification_cell
-from etcd_dr.cli.snapshots.parameters import label_option, no_copy_option, wal_directory
+from etcd_dr.cli.snapshots.parameters import label_option, no_copy_option
 from etcd_dr.cli.snapshots.save import parse_labels
 from etcd_dr.cli.stop_hints import PARTIAL_CHANGES_HINT
 from etcd_dr.documents.snapshot_commands import (
@@ -45,7 +45,11 @@ from etcd_dr.workflows.external_backups.import_file import (
 
 @click.command("snapshot import", cls=Command, when_stopped=PARTIAL_CHANGES_HINT)
 @click.argument(
-    "files", metavar="[FILE]...", nargs=-1, type=PATH, help="Snapshot files, data directories or their archives."
+    "files",
+    metavar="[PATH]...",
+    nargs=-1,
+    type=PATH,
+    help="Snapshot files, archives or data directories. From any other directory, the newest intact backup is imported.",
 )
 @click.option(
     "--object",
@@ -102,7 +106,7 @@ def import_(
     ):
         labels = {**access.target.labels, **labels}
         request = ImportRequest(
-            whoami(), taken_at=taken_at, platform=platform, labels=labels, wal_dir=wal_directory(invocation)
+            whoami(), taken_at=taken_at, platform=platform, labels=labels, wal_dir=invocation.wal_directory
         )
         with suggest_copies(access.target):
             toolset = ConfiguredToolset(

@@ -126,6 +126,12 @@ def list_snapshots(invocation: Invocation, *, limit: int | None) -> None:
         log = find_change_log(invocation, access)
         has_failed_store = any(store.failure for store in catalog.stores)
         nearby = () if catalog.all_snapshots or has_failed_store else tuple(_find_nearby_clusters(invocation, access))
+        foreign_backups = ""
+        if not catalog.all_snapshots and not has_failed_store:
+            from etcd_dr.cli.foreign_backups import describe_foreign_backups
+
+            command = "etcd-dr snapshot verify-external {}"
+            foreign_backups = describe_foreign_backups(access.target, access.store, access.context, command=command)
         keys = find_needed_keys(access, catalog.trusted)
         with_signers = access.store.signatures.are_required
     now = access.context.clock.now()
@@ -144,6 +150,8 @@ def list_snapshots(invocation: Invocation, *, limit: int | None) -> None:
                 advice = hint("To check the external backups, run:", ShellCommand("etcd-dr snapshot verify-external"))
                 yield hint_block(invocation.hints.complete(advice), label="")
 
+        if foreign_backups:
+            yield hint_block(foreign_backups, label="")
         yield from _hidden_page(invocation, catalog)
         yield from _explain_cautions(listed, catalog)
         yield from _coverage_page(invocation, log, catalog, now=now)

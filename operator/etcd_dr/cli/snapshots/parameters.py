@@ -9,9 +9,13 @@ from pathlib import Path
 
 import click
 
-from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.parameters import NON_NEGATIVE, collect_options, read_at_option, revision_option
 from etcd_dr.errors import UsageError
+
+BACKUP_PATH_HELP = (
+    "A path or URL selects a backup of another tool: a snapshot file, an archive, a data directory, or the newest "
+    "intact backup in a directory or bucket."
+)
 
 label_option = click.option(
     "--label", metavar="KEY=VALUE", multiple=True, help="Add a label to the manifest. Can be repeated."
@@ -29,12 +33,33 @@ class RestorePointOptions:
     at: str | None = None
     revision: int | None = None
 
+    def reject_restore_point(self) -> None:
+        """Raise UsageError if a time or revision is combined with the path in `snapshot`."""
+        if self.at is not None or self.revision is not None:
+            raise UsageError(
+                "--at and --at-revision apply only to the snapshots in a store",
+                subject=self.snapshot or "",
+                next_step="Remove the option, and specify the file that has the data you want.",
+            )
+
 
 restore_point_options = collect_options(
     "selection",
     RestorePointOptions,
     click.argument(
         "snapshot", metavar="[SNAPSHOT]", required=False, help="Snapshot ID, ID prefix, `latest` or `latest-verified`."
+    ),
+    read_at_option,
+    read_revision_option,
+)
+restore_point_or_path_options = collect_options(
+    "selection",
+    RestorePointOptions,
+    click.argument(
+        "snapshot",
+        metavar="[SNAPSHOT | PATH]",
+        required=False,
+        help=f"Snapshot ID, ID prefix, `latest` or `latest-verified`. {BACKUP_PATH_HELP}",
     ),
     read_at_option,
     read_revision_option,
@@ -54,12 +79,6 @@ stored_snapshot_options = collect_options(
         "--revision", type=NON_NEGATIVE, metavar="N", help="Select the latest snapshot at or before this etcd revision."
     ),
 )
-
-
-def wal_directory(invocation: Invocation) -> Path | None:
-    """Return the separate WAL directory that etcd's own environment variable specifies, if any."""
-    directory = invocation.environment.get("ETCD_WAL_DIR")
-    return Path(directory) if directory else None
 
 
 def reject_special_file(to: Path) -> None:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import os
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 
 import click
@@ -14,6 +15,7 @@ from etcd_dr.cli.cluster_access import open_cluster
 from etcd_dr.cli.command import NAGIOS_UNKNOWN, Command
 from etcd_dr.cli.health_output import complete_finding_hints, finding_block
 from etcd_dr.cli.invocation import Invocation, pass_invocation
+from etcd_dr.cli.local_source import is_local_source, open_local_source
 from etcd_dr.cli.output import STATUS_STYLES, Cell, Page, hint_block, table
 from etcd_dr.cli.parameters import PATH_TEXT, PositiveDuration, target_version_option
 from etcd_dr.cli.process import cancel_on_signals, whoami
@@ -36,6 +38,7 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.wiring.upgrades import read_directory
+from etcd_dr.workflows.external_backups.locations import BackupSource
 from etcd_dr.workflows.external_backups.unwrap import unwrap_file
 from etcd_dr.workflows.keys.data_directory import is_data_directory
 from etcd_dr.workflows.upgrades.check import check_cluster, check_file, take_rollback_snapshot
@@ -128,13 +131,10 @@ def check(invocation: Invocation, *, to: str, from_: str | None, keep: bool, tim
 def _inspect_offline_source(
     invocation: Invocation, source: str, stack: ExitStack, context: Context
 ) -> MemberUpgradeFacts:
-    if is_data_directory(source):
-        return read_directory(Path(source), context, wal=invocation.environment.get("ETCD_WAL_DIR"))
-
-    if os.sep in source or "." in source or Path(source).is_file():  # Snapshot IDs never contain a dot.
-        toolset = ConfiguredToolset(Target(encryption=invocation.encryption()), context).with_identities()
-        plain_file = stack.enter_context(unwrap_file(Path(source), name=source, dependencies=toolset))
-        return member_from_snapshot(plain_file.path, name=source)
+    if is_local_source(invocation, source):
+        return stack.enter_context(
+            open_local_source(invocation, Path(source), partial(_inspect_file, invocation, context), context)
+        )
 
     access = stack.enter_context(open_cluster(invocation, context, all_stores=True))
     snapshot = resolve_snapshot(
@@ -143,6 +143,16 @@ def _inspect_offline_source(
     toolset = access.toolset
     archive = access.archive.with_context(replace(context, progress=NoProgress()))
     return member_from_stored_snapshot(snapshot, archive, scratch=toolset.scratch, decoder=toolset.decoder)
+
+
+@contextmanager
+def _inspect_file(invocation: Invocation, context: Context, source: BackupSource) -> Iterator[MemberUpgradeFacts]:
+    if is_data_directory(str(source.path)):
+        yield read_directory(source.path, context, wal=invocation.environment.get("ETCD_WAL_DIR"))
+        return
+    toolset = ConfiguredToolset(Target(encryption=invocation.encryption()), context).with_identities()
+    with unwrap_file(source.path, name=source.name, entry=source.entry, dependencies=toolset) as plain:
+        yield member_from_snapshot(plain.path, name=source.name)
 
 
 def _check_page(invocation: Invocation, report: UpgradeReport) -> Page:

@@ -34,6 +34,11 @@ _NATIVE_FILE = re.compile(
 )
 
 
+def is_native_file(name: str) -> bool:
+    """Return whether a file belongs to a store of etcd-dr."""
+    return _NATIVE_FILE.fullmatch(name) is not None
+
+
 @dataclass(frozen=True, slots=True, order=True)
 class ListedBackupFile:
     """A file listed in an external backup store.
@@ -168,7 +173,7 @@ def plan_backup_scan(
     groups: dict[NameGroup, list[ListedBackupFile]] = {group: [] for group in NameGroup}
     native_files: list[ListedBackupFile] = []
     for file in with_utc_offsets(files):
-        if _NATIVE_FILE.fullmatch(file.name):
+        if is_native_file(file.name):
             native_files.append(file)
         else:
             groups[NameGroup.of(file.name)].append(file)

@@ -263,6 +263,8 @@ class Catalog:
     """Whether the machines in question have determined `clone`."""
     left_behind: tuple[Snapshot, ...] = ()
     """The last history of the machines in question, if the cluster appears to have moved away from them."""
+    is_temporary: bool = False
+    """Whether the cluster has no store, and the catalog has only the backup that the user specified."""
 
     @cached_property
     def trusted(self) -> tuple[Snapshot, ...]:

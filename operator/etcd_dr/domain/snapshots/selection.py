@@ -99,6 +99,11 @@ class SnapshotSelection:
     note: str = ""
 
 
+def is_selector(text: str) -> bool:
+    text = text.strip().lower()
+    return text in ("latest", "latest-verified") or (len(text) >= MIN_PREFIX_LENGTH and bool(_PREFIX.fullmatch(text)))
+
+
 def parse_selector(text: str) -> Selector:
     text = redact_keys(text).strip().lower()
     if text in ("latest", "latest-verified"):

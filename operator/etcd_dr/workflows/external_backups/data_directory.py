@@ -13,11 +13,16 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Protocol
 
+from etcd_dr import boltdb
 from etcd_dr.domain.backup_names import parse_backup_name
+from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.external_backups.file_kind import FileFormat, FileKind
+from etcd_dr.domain.text import format_count
 from etcd_dr.domain.wal_replay.result import WalReplay
-from etcd_dr.errors import FileUnreadable, SnapshotDamaged
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.errors import FileUnreadable, SnapshotDamaged, ToolFailed
+from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
+from etcd_dr.ports.context import Context
+from etcd_dr.workflows.external_backups.locations import BackupSource
 from etcd_dr.workflows.external_backups.unwrap import (
     MAX_PLAIN_BYTES,
     UnwrapDependencies,
@@ -44,13 +49,13 @@ class OpenBackup:
     plain: UnwrappedFile
     replay: WalReplay | None = None
     is_rebuilt: bool = False
+    local: LocalMember | None = None
 
 
 @contextmanager
 def open_backup(
-    path: Path,
+    source: BackupSource,
     *,
-    name: str,
     dependencies: BackupDependencies,
     bases: Sequence[StoredBase] = (),
     wal_dir: Path | None = None,
@@ -61,15 +66,22 @@ def open_backup(
     `bases` are the snapshots that the WAL may continue. `wal_dir` is etcd's --wal-dir. Raises SnapshotDamaged if a
     member's files have no complete state, and otherwise the errors of `unwrap_file`.
     """
+    path = source.path
+    name = source.name
     with ExitStack() as stack:
         local = find_local_member(path, wal_dir=wal_dir)
         if local is not None:
             plain = _describe_directory(path, local)
-        elif path.is_dir():
-            raise _not_a_data_directory(name)
         else:
             plain = stack.enter_context(
-                unwrap_file(path, name=name, dependencies=dependencies, limit_bytes=limit_bytes, with_member=True)
+                unwrap_file(
+                    path,
+                    name=name,
+                    dependencies=dependencies,
+                    limit_bytes=limit_bytes,
+                    with_member=True,
+                    entry=source.entry,
+                )
             )
         if (member := plain.member) is None:
             yield OpenBackup(plain)
@@ -91,7 +103,43 @@ def open_backup(
             plain = replace(
                 plain, path=newest.path, size_bytes=size_bytes, kind=_DATABASE, changed_at=member.changed_at
             )
-        yield OpenBackup(plain, newest.replay, newest.is_rebuilt)
+        yield OpenBackup(plain, newest.replay, newest.is_rebuilt, local)
+
+
+def verify_backup(backup: OpenBackup, name: str, context: Context, *, live_keys: bool = False) -> DatabaseStatus:
+    """Check the checksum and every page, and return the database's status. Raises SnapshotDamaged."""
+    plain = backup.plain
+    status = backup.replay.status if backup.replay is not None else None
+    if status is not None and (status.live_key_count is not None or not live_keys):
+        return status
+    if plain.kind.format is FileFormat.TRUNCATED_DATABASE:
+        raise SnapshotDamaged(f"the file is {plain.kind.description}", subject=name, next_step=plain.kind.advice)
+    examination = boltdb.examine(plain.path, live_keys=live_keys, check_trailer=True, stop=context.raise_if_cancelled)
+    if (status := examination.intact_status) is not None:
+        return status
+    raise SnapshotDamaged(
+        f"the database is damaged: {examination.problem}",
+        subject=name,
+        next_step=hint(
+            "Specify the member's complete data directory, including its WAL, or another backup. To read the keys in "
+            "the intact pages, run:",
+            ShellCommand(f"etcd-dr keys list --all --from {'FILE' if '://' in name else shlex.quote(name)}"),
+        ),
+    )
+
+
+def reject_avoidable_loss(replay: WalReplay | None, name: str) -> None:
+    """Raise ToolFailed if the WAL has writes that another attempt could apply, for example with etcd installed."""
+    if replay is not None and replay.can_be_retried and replay.remaining_writes:
+        raise ToolFailed(
+            f"the database lacks up to {format_count(replay.remaining_writes, 'write')} from the WAL, and "
+            f"{problem_summary(replay.obstacle)}",
+            subject=name,
+            next_step=hint(
+                problem_advice(replay.obstacle),
+                "To do without these writes, copy member/snap/db to another directory, and specify the copy.",
+            ),
+        )
 
 
 def _describe_directory(path: Path, local: LocalMember) -> UnwrappedFile:
@@ -119,17 +167,6 @@ def raise_if_changed(local: LocalMember | None, name: str) -> None:
         next_step=hint(
             "Stop etcd, and run the command again. If etcd responds, you can take a snapshot instead:",
             ShellCommand("etcd-dr snapshot save FILE"),
-        ),
-    )
-
-
-def _not_a_data_directory(name: str) -> FileUnreadable:
-    return FileUnreadable(
-        "the path is a directory, but it contains neither member/snap/db nor member/wal",
-        subject=name,
-        next_step=hint(
-            "Specify a snapshot file, or etcd's --data-dir. To find the backups in this directory, run:",
-            ShellCommand(f"etcd-dr snapshot verify-external {shlex.quote(name)}"),
         ),
     )
 

@@ -20,13 +20,12 @@ import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime, timedelta
-from itertools import islice
+from datetime import datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Protocol
 
 from etcd_dr import __version__, boltdb
-from etcd_dr.domain.backup_names import FIRST_ETCD_RELEASE
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.digest import Digest
@@ -38,7 +37,6 @@ from etcd_dr.domain.external_backups.imported_time import (
     determine_imported_time,
 )
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
-from etcd_dr.domain.protobuf import MalformedProtobuf, parse_protobuf
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
@@ -49,13 +47,17 @@ from etcd_dr.domain.snapshots.stream import TRAILER_BYTES
 from etcd_dr.domain.snapshots.verification import Verification, VerificationOrigin, VerificationResult
 from etcd_dr.domain.text import format_timestamp
 from etcd_dr.domain.wal_replay.result import WalReplay
-from etcd_dr.errors import DecryptionFailed, SnapshotDamaged, TimeUnknown, UnsupportedFormat
+from etcd_dr.errors import DecryptionFailed, SnapshotAmbiguous, SnapshotDamaged, TimeUnknown, UnsupportedFormat
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Encoder
 from etcd_dr.ports.files import FileSink
 from etcd_dr.ports.object_store import ObjectStore, StoreEntry
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.external_backups.data_directory import BackupDependencies, OpenBackup, open_backup
+from etcd_dr.workflows.external_backups.data_time import newest_time_in
+from etcd_dr.workflows.external_backups.keys import describe_unused_keys
+from etcd_dr.workflows.external_backups.locations import BackupSource
+from etcd_dr.workflows.external_backups.resolve import ResolvedBackup, open_resolved
 from etcd_dr.workflows.external_backups.unwrap import (
     MAX_PLAIN_BYTES,
     UnwrapDependencies,
@@ -75,7 +77,7 @@ from etcd_dr.workflows.transfer import SnapshotUploader, StoredCopy
 from etcd_dr.workflows.wal_replay.newest_database import describe_replay
 from etcd_dr.workflows.wal_replay.stored_bases import stored_bases
 
-NOT_A_SNAPSHOT = (SnapshotDamaged, UnsupportedFormat, DecryptionFailed, TimeUnknown)
+NOT_A_SNAPSHOT = (SnapshotAmbiguous, SnapshotDamaged, UnsupportedFormat, DecryptionFailed, TimeUnknown)
 """Errors that affect only one file, so an import of several files can continue."""
 
 BOOTSTRAP_LABEL = "k3s.bootstrap"
@@ -83,21 +85,6 @@ BOOTSTRAP_LABEL = "k3s.bootstrap"
 _REBUILT_LABEL = "import.rebuilt"
 _BOOTSTRAP = b"/bootstrap/"
 _MAX_TOKENS = 5
-
-_MAX_RECORDS = 5_000
-_MAX_TIMESTAMPS = 20
-_PROTOBUF_MAGIC = b"k8s\0"
-"""The prefix of objects that Kubernetes stores as protobuf (runtime.Unknown in k8s.io/apimachinery)."""
-_MAX_CLOCK_SKEW = timedelta(minutes=5)
-
-_KINDS = re.compile(rb"/(?:(leases)|(events)|services/endpoints/kube-system|configmaps/kube-system)/")
-_TIMESTAMP_FIELDS = {
-    b"leases": ((2, 4), (2, 3)),  # coordination.k8s.io/v1: spec.renewTime, spec.acquireTime
-    b"events": ((7,), (10,), (6,)),  # core/v1: lastTimestamp, eventTime, firstTimestamp
-}
-"""The paths to the timestamps of each resource, as protobuf field numbers from outermost to innermost."""
-_TEXT_TIME = re.compile(rb'"(?:renewTime|lastTimestamp|eventTime)": ?"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.\d+)?Z"')
-"""Matches timestamps in objects stored as JSON, and in the leader annotation used before Kubernetes 1.14."""
 
 
 class ImportDependencies(UnwrapDependencies, Protocol):
@@ -156,23 +143,25 @@ class ImportOutcome:
 def import_file(
     path: Path, request: ImportRequest, catalog: Catalog, *, dependencies: BackupImportDependencies
 ) -> ImportOutcome:
-    """Import a local file or data directory. If this fails, no snapshot is added.
+    """Import a local file, a data directory, or the newest backup in a directory. If this fails, no snapshot is added.
 
     Raises TimeUnknown if the backup time is unknown, and SnapshotDamaged if the file is damaged or changes during
     import.
     """
     check_taken_at(request.taken_at, now=dependencies.context.clock.now())
-    with _open(path, str(path), request, catalog, dependencies) as backup:
-        name = path.name or path.resolve().name
-        return _import(
+    with _open(path, request, catalog, dependencies) as (backup, resolved):
+        chosen = Path(resolved.source.name)
+        outcome = _import(
             backup,
             request,
             catalog,
-            name=name,
-            arguments=shlex.quote(str(path)),
+            name=chosen.name or chosen.resolve().name,
+            arguments=shlex.quote(str(chosen)),
             changed_at=backup.plain.changed_at,
             dependencies=dependencies,
         )
+        unused_keys = describe_unused_keys(path, backup, resolved.source)
+    return replace(outcome, warnings=(*resolved.messages, *outcome.warnings, *unused_keys))
 
 
 def import_object(
@@ -182,11 +171,12 @@ def import_object(
     stored = dependencies.archive.store.head(key)
     with (
         _download(stored, dependencies) as path,
-        _open(path, dependencies.archive.store.url(key), request, catalog, dependencies) as backup,
+        _open(BackupSource(path, dependencies.archive.store.url(key)), request, catalog, dependencies) as opened,
     ):
+        backup, resolved = opened
         name = key.rsplit("/", 1)[-1]
         arguments = f"--object {shlex.quote(key)}"
-        return _import(
+        outcome = _import(
             backup,
             request,
             catalog,
@@ -195,19 +185,20 @@ def import_object(
             changed_at=stored.modified_at,
             dependencies=dependencies,
         )
+    return replace(outcome, warnings=(*resolved.messages, *outcome.warnings))
 
 
 def _open(
-    path: Path, name: str, request: ImportRequest, catalog: Catalog, dependencies: BackupImportDependencies
-) -> AbstractContextManager[OpenBackup]:
-    return open_backup(
-        path,
-        name=name,
+    place: Path | BackupSource, request: ImportRequest, catalog: Catalog, dependencies: BackupImportDependencies
+) -> AbstractContextManager[tuple[OpenBackup, ResolvedBackup]]:
+    open_source = partial(
+        open_backup,
         bases=stored_bases(catalog.trusted, dependencies.archive, decoder=lambda: dependencies.decoder),
         wal_dir=request.wal_dir,
         limit_bytes=request.limit_bytes,
         dependencies=dependencies,
     )
+    return open_resolved(place, open_source, wal_dir=request.wal_dir, dependencies=dependencies)
 
 
 def _import(
@@ -532,38 +523,3 @@ class FileImport:
         names = [key.removeprefix(_BOOTSTRAP) for key, _ in records if key.startswith(_BOOTSTRAP)]
         token_hashes = [name.decode() for name in names if re.fullmatch(rb"[0-9a-f]{12}", name)]
         return {BOOTSTRAP_LABEL: ",".join(sorted(token_hashes)[:_MAX_TOKENS])} if token_hashes else {}
-
-
-def newest_time_in(path: Path, *, now: datetime) -> datetime | None:
-    """Return the timestamp of the newest Kubernetes Lease or Event in an intact database, if any.
-
-    Timestamps in the future are ignored, because they must have come from an incorrect clock.
-    """
-    records = islice(boltdb.newest_records(path), _MAX_RECORDS)
-    timestamps = (
-        time for _, record in records for time in _times(record) if FIRST_ETCD_RELEASE <= time <= now + _MAX_CLOCK_SKEW
-    )
-    return max(islice(timestamps, _MAX_TIMESTAMPS), default=None)
-
-
-def _times(record: bytes) -> Iterator[datetime]:
-    if _KINDS.search(record, 0, 512) is None:
-        return
-    try:
-        stored = parse_protobuf(record).byte_strings  # mvccpb.KeyValue: 1 is the key, 5 the value
-        kind = _KINDS.search(stored.get(1, b""))
-        value = stored.get(5, b"")
-        if kind is None:
-            return
-        yield from (datetime.fromisoformat(f"{text.decode()}Z") for text in _TEXT_TIME.findall(value))
-        if not value.startswith(_PROTOBUF_MAGIC):
-            return
-        body = parse_protobuf(value[len(_PROTOBUF_MAGIC) :]).byte_strings.get(2, b"")
-        for field_path in _TIMESTAMP_FIELDS.get(kind[1] or kind[2], ()):
-            message = parse_protobuf(body)
-            for number in field_path:
-                message = parse_protobuf(message.byte_strings.get(number, b""))
-            if seconds := message.integers.get(1):
-                yield datetime.fromtimestamp(seconds, UTC)
-    except (MalformedProtobuf, ValueError, OverflowError, OSError):
-        return  # the object is encrypted or uses another API version

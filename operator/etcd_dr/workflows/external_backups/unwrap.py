@@ -3,8 +3,8 @@
 - Each compression, encryption or archive layer is identified by its content and decoded to a temporary file (mode
   0600). A size limit protects against decompression bombs.
 - An archive must contain either a single file, as k3s and RKE2 backups do, or several files of which exactly one is a
-  database. On request, the archive of a member's data directory also provides the WAL. An entry's name is never used
-  as a path on this machine.
+  database. Otherwise, the caller must select an entry. On request, the archive of a member's data directory also
+  provides the WAL. An entry's name is never used as a path on this machine.
 - The modification time in an archive or gzip header is also read, because it is more reliable than the date of a file
   that may have been copied.
 """
@@ -30,6 +30,7 @@ from typing import IO, TYPE_CHECKING, Protocol
 from etcd_dr import boltdb
 from etcd_dr.domain.backup_names import FIRST_ETCD_RELEASE, ParsedBackupName, parse_backup_name
 from etcd_dr.domain.database import Damage
+from etcd_dr.domain.external_backups.classification import NameMatch, match_name
 from etcd_dr.domain.external_backups.file_kind import (
     HEAD_BYTES,
     TAIL_BYTES,
@@ -39,7 +40,10 @@ from etcd_dr.domain.external_backups.file_kind import (
     InspectedFile,
     detect_file_kind,
 )
+from etcd_dr.domain.external_backups.key_directory import BackupKeys, find_key_directory
 from etcd_dr.domain.external_backups.padding import check_padding
+from etcd_dr.domain.external_backups.scan_plan import ListedBackupFile
+from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
 from etcd_dr.domain.snapshots.manifest import NO_TRAILER, StageFacts
 from etcd_dr.domain.text import escape_unprintable, format_count
 from etcd_dr.errors import FileUnreadable, SnapshotDamaged, UnsupportedFormat
@@ -72,6 +76,12 @@ class UnwrapDependencies(Protocol):
     def scratch(self) -> ScratchSpace: ...
 
 
+class SeveralDatabases(UnsupportedFormat):
+    """The archive contains more than one backup. `files` lists their entries."""
+
+    files: Sequence[ListedBackupFile] = ()
+
+
 @dataclass(frozen=True, slots=True)
 class UnwrappedMember:
     """The other files of a member's data directory. `changed_at` is the modification time of its newest file."""
@@ -92,6 +102,7 @@ class UnwrappedFile:
         stages: The layers in manifest format.
         is_streamable: Whether all layers can be decoded in one pass.
         member: Set if the database belongs to a data directory. `path` may then have any content.
+        keys: The control plane's keys, if the archive has them and the caller asked for the member.
     """
 
     path: Path
@@ -103,6 +114,7 @@ class UnwrappedFile:
     stages: tuple[StageFacts, ...] = ()
     is_streamable: bool = True
     member: UnwrappedMember | None = None
+    keys: BackupKeys | None = None
 
 
 @contextmanager
@@ -113,17 +125,18 @@ def unwrap_file(
     dependencies: UnwrapDependencies,
     limit_bytes: int = MAX_PLAIN_BYTES,
     with_member: bool = False,
+    entry: str = "",
 ) -> Iterator[UnwrappedFile]:
     """Extract the etcd database from a backup file and yield it. `name` is the original file name or URL.
 
     If `with_member` is set and the file is the archive of a data directory, the result provides its WAL, and the
-    database may be damaged or missing.
+    database may be damaged or missing. `entry` restricts an archive to one file or directory.
 
     Raises UnsupportedFormat if the file does not contain a database. Raises SnapshotDamaged if a compression,
     encryption or archive layer is corrupt, or if the decoded data exceeds `limit_bytes`.
     """
     facts = parse_backup_name(name if "://" in name else os.path.abspath(name))  # noqa: PTH100 - a name, not a path
-    unwrapper = _Unwrapper(name, dependencies, limit_bytes, with_member)
+    unwrapper = _Unwrapper(name, dependencies, limit_bytes, with_member, entry)
     member = None
     layers = list[str]()
     stages: list[StageFacts] = []
@@ -154,12 +167,28 @@ def unwrap_file(
             facts = choose_name_facts(facts, parse_backup_name(packed.name))
             path = scratch.path
             kind, size_bytes, _ = unwrapper.identify(path)
+        if unwrapper.entry:
+            raise FileUnreadable(
+                "the file is not an archive with this entry",
+                subject=name,
+                next_step="Specify only the path of the file.",
+            )
         if not kind.is_database and member is None:
             raise unwrapper.not_a_database(facts, kind, layers)
         if kind.format is FileFormat.DATABASE:
             stages.append(StageFacts(name=NO_TRAILER))
+        stages.reverse()
         yield UnwrappedFile(
-            path, changed_at, size_bytes, kind, tuple(layers), facts, tuple(reversed(stages)), is_streamable, member
+            path,
+            changed_at,
+            size_bytes,
+            kind,
+            tuple(layers),
+            facts,
+            tuple(stages),
+            is_streamable,
+            member,
+            unwrapper.keys,
         )
 
 
@@ -200,6 +229,10 @@ class _PackedFile:
     stage: StageFacts | None = None
     is_encrypted: bool = False
     member: UnwrappedMember | None = None
+
+    @property
+    def relative_name(self) -> str:
+        return posixpath.normpath(self.name).lstrip("/")
 
 
 def _byte_range_stage(layer: str, start: int, size_bytes: int, **parameters: str) -> StageFacts:
@@ -307,7 +340,10 @@ def _translate_read_errors(name: str, path: Path) -> Iterator[None]:
         raise FileUnreadable(
             "the path is a directory",
             subject=name,
-            next_step=f"If this is the data directory of a stopped member, specify {path}/member/snap/db.",
+            next_step=hint(
+                "Specify a file. To write the newest backup in the directory to a file, run:",
+                ShellCommand(f"etcd-dr snapshot download {shlex.quote(str(path))} --to NEW-FILE"),
+            ),
         ) from error
     except OSError as error:
         raise FileUnreadable(
@@ -322,12 +358,55 @@ def _translate_read_errors(name: str, path: Path) -> Iterator[None]:
         ) from error
 
 
-@dataclass(frozen=True, slots=True)
+def _select_entries(files: Sequence[_PackedFile], entry: str) -> list[_PackedFile]:
+    """Return the file or the directory `entry`. A member also gets the WAL from a separate directory (--wal-dir)."""
+    if entry == ".":  # The member is at the root of the archive.
+        return [file for file in files if file.relative_name.startswith(("snap/", "wal/"))]
+    selected = [file for file in files if f"{file.relative_name}/".startswith(f"{entry}/")]
+    databases = [file for file in files if _is_member_database(file)]
+    if len(databases) == 1 and databases[0] in selected:
+        selected += (file for file in files if file.name.endswith(".wal") and file not in selected)
+    return selected
+
+
+def _extract_hint(layer: FileFormat) -> str:
+    return hint(
+        "Extract the archive, then specify the database file or the data directory:",
+        ShellCommand("unzip FILE" if layer is FileFormat.ZIP else "tar --extract --file FILE"),
+    )
+
+
+def _is_member_database(file: _PackedFile) -> bool:
+    return f"/{file.name}".endswith("/snap/db")
+
+
+def _may_be_backup(file: _PackedFile) -> bool:
+    return file.name.endswith((".wal", ".snap")) or match_name(file.name) >= NameMatch.KEYWORD
+
+
+def _read_keys(files: Sequence[_PackedFile], *, near: _PackedFile) -> BackupKeys | None:
+    by_name = {file.relative_name: file for file in files}
+    directory = find_key_directory({name: file.size_bytes for name, file in by_name.items()}, near=near.relative_name)
+    if directory is None:
+        return None
+    keys = []
+    for name, stored_name in directory.names.items():
+        if (file := by_name[name].open()) is not None:
+            with file:
+                keys.append(ControlPlaneFile(stored_name, 0o644 if name.endswith(".crt") else 0o600, file.read()))
+    return BackupKeys(f"{directory.directory or '.'} in the archive", tuple(keys))
+
+
+@dataclass(slots=True)
 class _Unwrapper:
+    """`entry` is reset after an archive has provided it."""
+
     name: str
     dependencies: UnwrapDependencies
     limit_bytes: int
     with_member: bool
+    entry: str
+    keys: BackupKeys | None = None
 
     def identify(self, path: Path) -> tuple[FileKind, int, datetime]:
         with _translate_read_errors(self.name, path):
@@ -378,9 +457,12 @@ class _Unwrapper:
     def _unpack(self, path: Path, layer: FileFormat, scratch: ScratchFile) -> _PackedFile:
         kind = f"{layer.value} archive"
         try:
-            with _translate_read_errors(self.name, path), _open_archive(path, layer) as files:
+            with _translate_read_errors(self.name, path), _open_archive(path, layer) as all_files:
+                files = self._narrow(all_files)
                 member = self._choose_member(files, path, layer) if self.with_member else None
-                packed = member or self._choose_entry(files, layer)
+                packed = member or self._choose_entry(files, layer, total=len(all_files))
+                if self.with_member:
+                    self.keys = _read_keys(all_files, near=packed) or self.keys
                 if (file := packed.open()) is None:
                     raise UnsupportedFormat(
                         f"the {kind} "
@@ -403,6 +485,13 @@ class _Unwrapper:
                 next_step="Download or copy the file from its source again, and compare the file sizes.",
             ) from error
         return packed
+
+    def _narrow(self, files: Sequence[_PackedFile]) -> Sequence[_PackedFile]:
+        """Return the entries to consider. In a large archive, only those with the name of a backup are read."""
+        if self.entry and (selected := _select_entries(files, self.entry)):
+            self.entry = ""
+            files = selected
+        return files if len(files) <= _MAX_ARCHIVE_FILES else list(filter(_may_be_backup, files))
 
     def _choose_member(self, files: Sequence[_PackedFile], path: Path, layer: FileFormat) -> _PackedFile | None:
         """Return a member's database with its WAL, unless the archive has no member or also has another database."""
@@ -432,32 +521,41 @@ class _Unwrapper:
         )
         return replace(database, member=UnwrappedMember(log, member.database is not None, changed_at))
 
-    def _choose_entry(self, files: Sequence[_PackedFile], layer: FileFormat) -> _PackedFile:
+    def _choose_entry(self, files: Sequence[_PackedFile], layer: FileFormat, *, total: int) -> _PackedFile:
         chosen = files
-        databases = []
         if 1 < len(files) <= _MAX_ARCHIVE_FILES:
             kinds = [(entry, _kind_of(entry)) for entry in files]
             # A member's destroyed database counts too. Otherwise, an older backup next to it would be used silently.
             databases = [
-                entry
-                for entry, kind in kinds
-                if (kind is not None and kind.is_database) or f"/{entry.name}".endswith("/snap/db")
+                entry for entry, kind in kinds if (kind is not None and kind.is_database) or _is_member_database(entry)
             ]
-            chosen = databases or [entry for entry, kind in kinds if kind is not None and kind.is_layer]
+            layers = [entry for entry, kind in kinds if kind is not None and kind.is_layer]
+            chosen = databases or layers
+            if len(chosen) > 1:
+                raise self._several_databases(chosen, layer)
         if len(chosen) != 1:
-            names = ", ".join(escape_unprintable(entry.name) for entry in databases[:_MAX_LISTED_ENTRIES])
-            found = f" (it has {len(databases)}: {names})" if databases else ""
             raise UnsupportedFormat(
-                f"the {layer.value} archive contains {format_count(len(files), 'file')}, but must contain exactly one "
-                f"etcd database{found}",
+                f"the {layer.value} archive contains {format_count(total, 'file')}, but must contain exactly one "
+                "etcd database",
                 subject=self.name,
-                next_step=hint(
-                    "Extract the archive, then specify the database file or the data directory:",
-                    ShellCommand("unzip FILE" if layer is FileFormat.ZIP else "tar --extract --file FILE"),
-                ),
+                next_step=_extract_hint(layer),
             )
         self._check_size(chosen[0].size_bytes)
         return chosen[0]
+
+    def _several_databases(self, entries: Sequence[_PackedFile], layer: FileFormat) -> SeveralDatabases:
+        names = ", ".join(escape_unprintable(entry.name) for entry in entries[:_MAX_LISTED_ENTRIES])
+        error = SeveralDatabases(
+            f"the {layer.value} archive must contain exactly one etcd database, but {len(entries)} of its files may be "
+            f"one: {names}",
+            subject=self.name,
+            next_step=_extract_hint(layer),
+        )
+        error.files = [
+            ListedBackupFile(entry.relative_name, entry.size_bytes, entry.changed_at or FIRST_ETCD_RELEASE)
+            for entry in entries
+        ]
+        return error
 
     def _check_size(self, size_bytes: int) -> None:
         if size_bytes > self.limit_bytes:

@@ -28,7 +28,8 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.etcd import DatabaseHistory, EtcdConnector
 from etcd_dr.ports.files import ScratchSpace
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.external_backups.unwrap import UnwrapDependencies, UnwrappedMember, unwrap_file
+from etcd_dr.workflows.external_backups.locations import BackupSource
+from etcd_dr.workflows.external_backups.unwrap import SeveralDatabases, UnwrapDependencies, UnwrappedMember, unwrap_file
 from etcd_dr.workflows.transfer import read_plain, receive_stream
 
 
@@ -116,16 +117,19 @@ def open_examined(
 
 @contextmanager
 def open_file(
-    path: Path, *, dependencies: UnwrapDependencies, open_member: OpenArchivedMember
+    source: BackupSource, *, dependencies: UnwrapDependencies, open_member: OpenArchivedMember
 ) -> Iterator[OpenDatabase]:
-    name = str(path)
+    path = source.path
+    name = source.name
     context = dependencies.context
     with ExitStack() as stack:
         try:
-            plain = stack.enter_context(unwrap_file(path, name=name, dependencies=dependencies, with_member=True))
+            plain = stack.enter_context(
+                unwrap_file(path, name=name, dependencies=dependencies, with_member=True, entry=source.entry)
+            )
         except UnsupportedFormat as error:
             # A database is recognized by its meta pages, so one that has lost both has an unknown format.
-            if has_meta_page(path):
+            if isinstance(error, SeveralDatabases) or has_meta_page(path):
                 raise
             try:
                 database = stack.enter_context(open_examined(path, name=name, taken_at=None, context=context))

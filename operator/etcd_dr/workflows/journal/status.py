@@ -57,7 +57,7 @@ def select_recovery_id(journal: JournalStore, id_prefix: str | None, *, lock: Re
     if id_prefix is not None:
         matches = [recovery_id for recovery_id in recovery_ids if recovery_id.startswith(id_prefix)]
         return matches[0] if len(matches) == 1 else id_prefix
-    unfinished = [recovery_id for recovery_id in recovery_ids if _is_unfinished(journal, recovery_id)]
+    unfinished = unfinished_recovery_ids(journal)
     if not unfinished and lock is not None:
         return lock.recovery_id
     if len(unfinished) == 1:
@@ -79,6 +79,10 @@ def select_recovery_id(journal: JournalStore, id_prefix: str | None, *, lock: Re
         subject=journal.location,
         next_step=hint("Specify a recovery ID. To list the recoveries, run:", ShellCommand("etcd-dr recover status")),
     )
+
+
+def unfinished_recovery_ids(journal: JournalStore) -> list[str]:
+    return [recovery_id for recovery_id in journal.recovery_ids() if _is_unfinished(journal, recovery_id)]
 
 
 def _is_unfinished(journal: JournalStore, recovery_id: str) -> bool:

@@ -167,7 +167,7 @@ def _raise_if_other_cluster(nodes: Sequence[DiscoveredNode], stored: Sequence[Me
         f"the newest snapshot was taken on {_addresses(stored_nodes) or 'another machine'}, but the detected etcd "
         f"cluster runs on {_addresses(nodes)}",
         next_step=hint(
-            "Check that this is the right store, then specify the nodes.",
+            "Check that this is the right store or backup, then specify the nodes.",
             f"To restore to the snapshot's original nodes, add: {ssh_node_flags(stored_nodes) or '--ssh-node ADDRESS'}",
             f"To replace the data of the detected cluster, add: {ssh_node_flags(with_unique_names(nodes))}",
         ),

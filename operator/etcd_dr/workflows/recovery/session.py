@@ -106,6 +106,7 @@ class RecoverySession:
         node_error: The error from node discovery, if it failed.
         unselected_stores: The cluster's other stores, if the user selected one with `--store`.
         absent: The old machines that have not responded, if the user has specified new machines.
+        backup_id: The ID in `stores` of the backup that the user specified by its path, if any.
     """
 
     target: Target
@@ -122,6 +123,7 @@ class RecoverySession:
     node_error: EtcdDrError | None = None
     unselected_stores: tuple[Archive, ...] = ()
     absent: AbsentMachines = field(default_factory=AbsentMachines)
+    backup_id: str = ""
     dependencies: SessionDependencies = field(kw_only=True)
 
     @property
@@ -131,9 +133,15 @@ class RecoverySession:
         return self.stores
 
     @property
+    def own_stores(self) -> Archive | None:
+        """The cluster's stores, without the temporary store of a backup that the user specified."""
+        return None if self.stores is None or self.stores.is_temporary else self.stores.without_temporary
+
+    @property
     def shared_archive(self) -> Archive | None:
         """All stores that hold the recovery lock and the journal."""
-        return with_more_stores(self.stores, self.unselected_stores) if self.stores is not None else None
+        stores = self.own_stores
+        return with_more_stores(stores, self.unselected_stores) if stores is not None else None
 
     @property
     def platform_checks(self) -> PlatformChecks:
@@ -253,7 +261,7 @@ class RecoverySession:
         tools = session.toolset()
         ensure_configured(tools.encoder)
         for warning in encryption_warnings(
-            self.target.encryption, session.target.encryption, keys=tools.available_keys, archive=self.stores
+            self.target.encryption, session.target.encryption, keys=tools.available_keys, archive=self.own_stores
         ):
             self.warn(warning)
 
@@ -268,9 +276,10 @@ class RecoverySession:
 
     def _with_recipients_for(self, plan: Plan) -> Self:
         encryption = self.target.encryption
-        if not lacks_recipients(encryption) or self.stores is None or not self.takes_snapshot(plan):
+        stores = self.own_stores
+        if not lacks_recipients(encryption) or stores is None or not self.takes_snapshot(plan):
             return self
-        derived = inherit_encryption(encryption, plan, self.stores, self.toolset())
+        derived = inherit_encryption(encryption, plan, stores, self.toolset())
         return replace(self, target=self.target.replace(encryption=derived))
 
     def takes_snapshot(self, plan: Plan) -> bool:

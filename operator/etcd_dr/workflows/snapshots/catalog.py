@@ -149,6 +149,7 @@ def read_catalog(
         recoveries=read_recorded_recoveries(records, newest_at=min((snapshots or all_snapshots)[-1].confirmed_at, now))
         if all_snapshots and newest is None
         else (),
+        is_temporary=archive.is_temporary,
     ).of_clone(None)
     catalog = _of_running_cluster(archive, catalog)
     if checks_access:

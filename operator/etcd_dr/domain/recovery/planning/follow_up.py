@@ -137,9 +137,7 @@ def follow_up_tasks(
     if not is_store_available and any(isinstance(step, AcceptClusterId) for step in plan):
         tasks.append(
             hint(
-                "This plan was created without a store. If the cluster has no backups, set them up. See `etcd-dr docs "
-                "schedule-backups`.",
-                "If it has a store, and new snapshots are rejected because the cluster ID has changed, accept the new ID:",
+                "If the cluster has a store that this plan did not use, make it accept the new cluster ID:",
                 ShellCommand(f"etcd-dr snapshot save --cluster {cluster} --accept-new-cluster-id"),
             )
         )

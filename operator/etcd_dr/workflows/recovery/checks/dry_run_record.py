@@ -79,7 +79,8 @@ def _check_write_access(selection: Selection) -> Finding:
 
 def _check_other_backups(archive: Archive, catalog: Catalog, snapshot: Snapshot | None) -> Iterator[Finding]:
     """Warn about stores that are incomplete, and about newer backups that a restore skips because it cannot read them."""
-    yield from check_each_store(archive, catalog, snapshot)
+    if not any(store.is_temporary for store in archive.per_store):  # The other stores need not have that backup.
+        yield from check_each_store(archive, catalog, snapshot)
     yield from check_markers(archive, catalog)
     if (hidden := evaluate_hidden(catalog)) is not None:
         yield warning_check("hidden snapshots", hidden.summary, hidden.next_step)

@@ -63,6 +63,8 @@ def _check_backup(selection: Selection, checks: CheckResults) -> None:
     snapshot = overview.restored_snapshot
     catalog = overview.result.catalog
     location = f"cluster {archive.cluster}" if archive.copies else archive.store.url(archive.layout.root)
+    if selection.session.backup_id:
+        location = "the specified backup"
     if catalog.failure is not None:
         checks.add(failed_check("store", str(catalog.failure), catalog.failure.next_step))
         return

@@ -538,7 +538,7 @@ class _RecoveryRun:
             else:
                 yield "This recovery ran without the store, so the cluster was not locked against concurrent recoveries."
             registers_id = any(isinstance(step, steps.AcceptClusterId) for step in self.execution.plan.steps)
-            if registers_id and self.execution.ports.has_store:
+            if registers_id and self.execution.ports.has_own_store:
                 yield (
                     hint(
                         "The store has no record of the new cluster ID and no snapshot of the new cluster. When the "

@@ -185,6 +185,11 @@ class RecoveryPorts:
         return self.access.connector(self)
 
     @property
+    def has_own_store(self) -> bool:
+        """Whether the cluster has a store, and not only the temporary store of a backup that the user specified."""
+        return self.has_store and not self.tools.archive.is_temporary
+
+    @property
     def shared_archive(self) -> Archive | None:
         """The archive that stores the recovery lock, the cluster marker and new snapshots.
 

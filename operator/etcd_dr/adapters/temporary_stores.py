@@ -1,0 +1,67 @@
+"""The directories in which restores keep their copy of the backup that the user specified.
+
+A directory is named after its snapshot, so that `recover resume` finds it. It is locked with flock while it is in use.
+The copy is unencrypted, so it is deleted as soon as neither a process nor an unfinished recovery needs it.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import secrets
+import shutil
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from etcd_dr.adapters.local_files import translate_file_errors
+
+_STATE_DIR_HINT = "Select another directory with --state-dir DIR."
+
+
+class TemporaryStoreDirectories:
+    def __init__(self, root: Path) -> None:
+        self._root = root
+
+    @contextmanager
+    def create(self) -> Iterator[Path]:
+        """Yield a new directory, which stays locked even if `rename` is called."""
+        directory = self._root / f"new-{secrets.token_hex(8)}"
+        with translate_file_errors(self._root, next_step=_STATE_DIR_HINT):
+            for folder in reversed((directory, *directory.parents)):
+                if not folder.is_dir():
+                    folder.mkdir(mode=0o700, exist_ok=True)
+        with _locked(directory, fcntl.LOCK_SH):
+            yield directory
+
+    def rename(self, directory: Path, snapshot_id: str) -> Path:
+        with translate_file_errors(self._root, next_step=_STATE_DIR_HINT):
+            return directory.rename(self._root / snapshot_id)
+
+    def find(self, snapshot_id: str) -> Path | None:
+        return next((directory for directory in self._list() if directory.name == snapshot_id), None)
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._list()
+
+    def discard_unused(self, *, needed_ids: Collection[str]) -> None:
+        for directory in self._list():
+            if directory.name not in needed_ids:
+                with suppress(OSError), _locked(directory, fcntl.LOCK_EX | fcntl.LOCK_NB):
+                    shutil.rmtree(directory)
+
+    def _list(self) -> list[Path]:
+        with suppress(OSError):
+            return list(self._root.iterdir())
+        return []
+
+
+@contextmanager
+def _locked(directory: Path, operation: int) -> Iterator[None]:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        fcntl.flock(descriptor, operation)
+        yield
+    finally:
+        os.close(descriptor)

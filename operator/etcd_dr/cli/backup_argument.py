@@ -1,0 +1,99 @@
+"""Interprets an argument that is either a stored snapshot, or the path or URL of another tool's backup."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.config.stores.argument import resolve_store
+from etcd_dr.domain.snapshots.selection import is_selector
+from etcd_dr.errors import UsageError
+
+if TYPE_CHECKING:
+    from etcd_dr.config.target import Target
+    from etcd_dr.workflows.external_backups.locations import BackupLocation
+    from etcd_dr.workflows.external_backups.resolve import ResolvedBackup
+    from etcd_dr.workflows.external_backups.unwrap import UnwrapDependencies
+
+DEFAULT_BACKUP_DIRECTORIES = (
+    "/var/lib/rancher/rke2/server/db/snapshots",
+    "/var/lib/rancher/k3s/server/db/snapshots",
+    "/opt/rke/etcd-snapshots",
+    "/var/lib/etcd-backups",
+    "/home/core/assets/backup",
+    "/var/lib/etcd-auto-backup",
+    "/etc/kubernetes/cluster-backup",
+)
+"""The default backup directories of RKE2, k3s, RKE and OpenShift.
+
+OpenShift uses separate directories for manual, scheduled and pre-upgrade backups.
+"""
+_URL = re.compile(r"[a-zA-Z][a-zA-Z0-9+]*://")
+
+
+def is_backup_path(invocation: Invocation, argument: str | None) -> bool:
+    """Return whether an argument is a path or a URL.
+
+    If a store is configured, an ID or an alias selects a stored snapshot even if a file has that name. That file is
+    probably an earlier download.
+    """
+    if not argument:
+        return False
+    if not is_selector(argument):
+        return os.sep in argument or "." in argument or os.path.lexists(argument)
+    return os.path.lexists(argument) and local_settings(invocation).store is None
+
+
+def local_settings(invocation: Invocation) -> Target:
+    """Return the settings for keys, tools and scratch space. They do not depend on the cluster."""
+    config = invocation.config()
+    if config is not None and config.clusters and invocation.options.cluster is None:
+        invocation = invocation.with_cluster(config.clusters[0].name)
+    return invocation.configured_target(queries_members=False)
+
+
+def open_place(
+    invocation: Invocation, argument: str, cleanup: ExitStack, dependencies: UnwrapDependencies
+) -> Path | BackupLocation:
+    """Return the local path, or the location in a bucket, that an argument specifies."""
+    if not _URL.match(argument):
+        return Path(argument)
+    from etcd_dr.wiring.stores import open_store
+    from etcd_dr.workflows.external_backups.locations import BackupBucket
+
+    config = invocation.config()
+    try:
+        section = resolve_store(argument, configured_stores=config.stores if config is not None else ()).section
+    except ValueError as error:
+        raise UsageError(str(error), subject=argument) from error
+    if section.directory is not None:
+        return section.directory.path
+    store = cleanup.enter_context(closing(open_store(section, dependencies.context, None, allow_empty_segments=True)))
+    return BackupBucket(store, section.prefix, cleanup, dependencies)
+
+
+def report_choice(invocation: Invocation, resolved: ResolvedBackup, warnings: Iterable[str] | None = None) -> None:
+    """Print which backup was chosen, and add the warnings to a JSON result."""
+    if resolved.choice:
+        invocation.note(resolved.choice)
+    for warning in resolved.warnings if warnings is None else warnings:
+        invocation.warn_about_selection(invocation.hints.complete(warning))
+
+
+def find_default_directory() -> str | None:
+    """Return the default backup directory on this machine that has the newest file."""
+    return max(filter(os.path.isdir, DEFAULT_BACKUP_DIRECTORIES), key=_latest_mtime, default=None)
+
+
+def _latest_mtime(location: str) -> float:
+    mtimes = [0.0]
+    for folder, _, names in os.walk(location):
+        for name in names:
+            with suppress(OSError):  # The file may have been deleted since it was listed.
+                mtimes.append(os.lstat(f"{folder}/{name}").st_mtime)
+    return max(mtimes)

@@ -1,0 +1,74 @@
+"""Gives a recovery session the backup that the user specified by its path.
+
+The backup is imported into a temporary store, which is read together with the cluster's own stores, if there are any.
+The lock, the journal and new snapshots are never written to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+from etcd_dr.adapters.temporary_stores import TemporaryStoreDirectories
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.errors import JournalDamaged
+from etcd_dr.wiring.recovery import recovery_journal
+from etcd_dr.wiring.temporary_store import open_temporary_archive, with_temporary_store
+from etcd_dr.workflows.journal.status import unfinished_recovery_ids
+from etcd_dr.workflows.recovery.session import RecoverySession
+
+
+@contextmanager
+def open_backup_source(
+    invocation: Invocation, session: RecoverySession, *, argument: str | None, plan: Plan | None
+) -> Iterator[RecoverySession]:
+    """Add the backup at `argument` to the session, or the backup that an unfinished `plan` restores, if any."""
+    with ExitStack() as cleanup:
+        cleanup.callback(_discard_unused, session)
+        if argument is not None:
+            session = _with_backup(invocation, session, argument, cleanup)
+        elif plan is not None and (directory := _directories(session).find(plan.facts.snapshot_id)) is not None:
+            session = _with_store(session, directory, cleanup)
+        yield session
+
+
+def _with_backup(
+    invocation: Invocation, session: RecoverySession, argument: str, cleanup: ExitStack
+) -> RecoverySession:
+    from etcd_dr.cli.temporary_import import import_argument  # Loads the readers for archives and the WAL.
+
+    directories = _directories(session)
+    directory = cleanup.enter_context(directories.create())
+    snapshot = import_argument(
+        invocation, argument, directory, target=session.target, cluster=session.cluster, context=session.context
+    )
+    directory = directories.rename(directory, str(snapshot.id))
+    return replace(_with_store(session, directory, cleanup), backup_id=str(snapshot.id))
+
+
+def _discard_unused(session: RecoverySession) -> None:
+    """Delete the temporary stores that no unfinished recovery needs. If a journal is unreadable, all are kept."""
+    directories = _directories(session)
+    if directories.is_empty:
+        return
+    journal = recovery_journal(None, session.cluster, state_dir=session.state_dir)
+    try:
+        plans = [journal.plan(recovery_id) for recovery_id in unfinished_recovery_ids(journal)]
+    except JournalDamaged:
+        return
+    directories.discard_unused(needed_ids={plan.facts.snapshot_id for plan in plans if plan is not None})
+
+
+def _directories(session: RecoverySession) -> TemporaryStoreDirectories:
+    return TemporaryStoreDirectories(session.state_dir.absolute() / session.cluster / "backups")
+
+
+def _with_store(session: RecoverySession, directory: Path, cleanup: ExitStack) -> RecoverySession:
+    temporary = open_temporary_archive(directory, session.cluster, session.context, cleanup)
+    if session.stores is None:
+        return replace(session, target=with_temporary_store(session.target, directory), stores=temporary)
+    name = session.stores.name or session.target.require_store().name
+    return replace(session, stores=replace(session.stores, name=name, copies=(*session.stores.copies, temporary)))

@@ -1,0 +1,47 @@
+"""Imports the backup that the user specified for a restore or a drill, and shows what it contains."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from pathlib import Path
+
+from etcd_dr.cli.backup_argument import open_place, report_choice
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.process import whoami
+from etcd_dr.config.target import Target
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.text import escape_unprintable, format_count, format_size
+from etcd_dr.ports.context import Context
+from etcd_dr.wiring.temporary_store import import_toolset, open_temporary_archive
+from etcd_dr.workflows.external_backups.import_file import ImportRequest
+from etcd_dr.workflows.external_backups.temporary_import import import_temporarily
+
+
+def import_argument(
+    invocation: Invocation, argument: str, directory: Path, *, target: Target, cluster: str, context: Context
+) -> Snapshot:
+    """Import the backup into a new store in `directory`. Suggested commands then refer to `argument`."""
+    with ExitStack() as cleanup:
+        archive = open_temporary_archive(directory, cluster, context, cleanup)
+        tools = import_toolset(target, archive, invocation.environment)
+        request = ImportRequest(whoami(), wal_dir=invocation.wal_directory)
+        imported = import_temporarily(open_place(invocation, argument, cleanup, tools), request, dependencies=tools)
+    snapshot = imported.snapshot
+    database = snapshot.manifest.database
+    invocation.add_backup_to_hints(argument, snapshot_id=str(snapshot.id))
+    report_choice(invocation, imported.resolved, imported.warnings)
+    invocation.note(
+        escape_unprintable(
+            f"{imported.resolved.source.name} is intact: revision {database.revision}, "
+            f"{format_count(database.live_keys, 'key')}, {format_size(database.size_bytes)}. It is called snapshot "
+            f"{snapshot.id} below"
+        )
+    )
+    if imported.keys is not None:
+        invocation.note(
+            escape_unprintable(
+                f"the backup also has the control plane's keys ({imported.keys.directory}). A restore installs them "
+                "only on blank machines (--new-node)"
+            )
+        )
+    return snapshot

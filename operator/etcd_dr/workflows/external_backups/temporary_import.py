@@ -1,0 +1,108 @@
+"""Imports a backup into a temporary store, so that a restore or a drill can treat it like any other snapshot.
+
+The import differs from `snapshot import` in three ways. It includes the control plane's keys if the backup has them. An
+unknown time does not stop it, because the plan reports the loss as unknown. And it never omits writes from a WAL that
+another attempt could apply.
+"""
+
+from __future__ import annotations
+
+import shlex
+from dataclasses import dataclass, replace
+from datetime import datetime
+from functools import partial
+from pathlib import Path
+
+from etcd_dr.domain.database import DatabaseStatus
+from etcd_dr.domain.external_backups.imported_time import ImportedTime, ImportTimeEvidence, determine_imported_time
+from etcd_dr.domain.external_backups.key_directory import BackupKeys
+from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, server_from_path
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.manifest import Manifest
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.errors import TimeUnknown
+from etcd_dr.ports.files import GatheredFiles
+from etcd_dr.workflows.control_plane_files import store_control_plane_files
+from etcd_dr.workflows.external_backups.data_directory import open_backup, reject_avoidable_loss
+from etcd_dr.workflows.external_backups.import_file import (
+    BOOTSTRAP_LABEL,
+    BackupImportDependencies,
+    FileImport,
+    ImportRequest,
+)
+from etcd_dr.workflows.external_backups.keys import read_local_keys
+from etcd_dr.workflows.external_backups.locations import BackupLocation
+from etcd_dr.workflows.external_backups.resolve import ResolvedBackup, open_resolved
+from etcd_dr.workflows.transfer import StoredCopy
+from etcd_dr.workflows.wal_replay.newest_database import describe_replay
+
+
+@dataclass(frozen=True, slots=True)
+class ImportedBackup:
+    """A backup in a temporary store. `warnings` includes those of `resolved`."""
+
+    snapshot: Snapshot
+    resolved: ResolvedBackup
+    keys: BackupKeys | None
+    warnings: tuple[str, ...]
+
+
+def import_temporarily(
+    place: Path | BackupLocation, request: ImportRequest, *, dependencies: BackupImportDependencies
+) -> ImportedBackup:
+    """Choose, verify and import a backup. The store of `dependencies` must be empty."""
+    open_source = partial(open_backup, wal_dir=request.wal_dir, dependencies=dependencies)
+    with open_resolved(place, open_source, wal_dir=request.wal_dir, dependencies=dependencies) as (backup, resolved):
+        source = resolved.source
+        reject_avoidable_loss(backup.replay, source.name)
+        keys = backup.plain.keys
+        if keys is None and isinstance(place, Path):
+            keys = read_local_keys(place, backup=source.path)
+        outcome = _TemporaryImport(
+            source.name,
+            shlex.quote(source.name),
+            backup.plain.changed_at,
+            backup.plain,
+            replace(request, is_rebuilt=backup.is_rebuilt),
+            Catalog(dependencies.archive.cluster, ()),
+            dependencies,
+            keys=keys,
+        ).run()
+    replay_warnings = describe_replay(backup.replay) if backup.replay is not None else ()
+    return ImportedBackup(outcome.snapshot, resolved, keys, (*resolved.warnings, *replay_warnings, *outcome.warnings))
+
+
+@dataclass(slots=True)
+class _TemporaryImport(FileImport):
+    keys: BackupKeys | None = None
+
+    def resolve_time(self, clues: ImportTimeEvidence, *, now: datetime) -> ImportedTime:
+        try:
+            time = determine_imported_time(clues, self.catalog, now=now)
+        except TimeUnknown:
+            time = ImportedTime(min(clues.modified_at, now), "file")
+        # The plan explains a modification time, and the time of the data needs no explanation.
+        return replace(time, warnings=()) if time.origin in ("file", "database") else time
+
+    def build_manifest(
+        self, snapshot_id: SnapshotId, time: ImportedTime, status: DatabaseStatus, copy: StoredCopy, *, seconds: float
+    ) -> Manifest:
+        manifest = FileImport.build_manifest(self, snapshot_id, time, status, copy, seconds=seconds)
+        if self._has_misleading_name(manifest):
+            manifest = manifest.replace(source=manifest.source.replace(platform="etcd"))
+        if self.keys is None:
+            return manifest
+        files = store_control_plane_files(
+            self.dependencies.archive,
+            snapshot_id,
+            GatheredFiles(self.keys.files, ()),
+            encoder=self.dependencies.encoder,
+        )
+        return manifest.replace(control_plane_files=files)
+
+    def _has_misleading_name(self, manifest: Manifest) -> bool:
+        """A script that appends `date +%s` can produce the file names of k3s, which etcd-dr does not restore."""
+        programs = {distribution.program for distribution in DISTRIBUTIONS if distribution.token}
+        is_confirmed = BOOTSTRAP_LABEL in manifest.labels or server_from_path(self.name) is not None
+        return manifest.source.platform in programs and not is_confirmed
