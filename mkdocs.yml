@@ -66,8 +66,11 @@ nav:
           - how-to/run-commands.md
       - Recovery:
           - how-to/restore-a-cluster.md
+          - how-to/restore-from-a-file.md
           - how-to/recover-quorum.md
           - how-to/recover-after-a-power-cut.md
+          - how-to/find-old-data.md
+          - how-to/change-a-node-address.md
           - how-to/replace-a-member.md
           - how-to/restore-to-a-point-in-time.md
           - how-to/restore-objects.md

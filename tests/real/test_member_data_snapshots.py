@@ -212,17 +212,18 @@ def test_keys_reads_the_wal_in_an_archive(cli: CommandLine, member: Member) -> N
 
 
 @pytest.mark.parametrize("older", ["snapshot.db", "backup/member/snap/db"])
-def test_older_backup_in_the_archive_does_not_replace_a_destroyed_database(
+def test_older_backup_in_the_archive_never_replaces_a_destroyed_database_silently(
     cli: CommandLine, member: Member, older: str
 ) -> None:
     member.zero_database()
     (member.directory / older).parent.mkdir(parents=True, exist_ok=True)
     (member.directory / older).write_bytes(member.old_database)
-    file = archive(member, "gztar")
+    with_wal = cli("keys", "list", "--all", "--from", archive(member, "gztar"), "-o", "json")
+    shutil.rmtree(member.directory / "member/wal")
+    without_wal = download(cli, archive(member, "tar"))
 
-    for result in (download(cli, file), cli("keys", "list", "--all", "--from", file, "-o", "json")):
-        assert result.error["code"] == UnsupportedFormat.code
-        assert older in result.error["message"]
+    assert with_wal.document["count"] == KEYS
+    assert "/member: cannot recover a complete database" in without_wal.document["selection_warnings"][0]
 
 
 def test_archive_without_a_wal_uses_the_separate_directory_or_warns(
@@ -435,13 +436,15 @@ def test_import_finds_a_separate_wal_directory(cli: CommandLine, member: Member,
     assert from_directory["snapshot"]["id"] == from_archive["snapshot"]["id"]
 
 
-def test_an_archive_with_two_members_is_rejected_with_their_names(cli: CommandLine, member: Member) -> None:
-    shutil.copytree(member.directory / "member", member.directory / "member.old")
+def test_newer_of_two_members_in_an_archive_is_used(cli: CommandLine, member: Member, stock_tools: StockTools) -> None:
+    (member.directory / "member.old/snap").mkdir(parents=True)
+    (member.directory / "member.old/snap/db").write_bytes(member.old_database)
+    member.revert_database()
 
-    error = download(cli, archive(member, "tar")).error
+    result = download(cli, archive(member, "tar"))
 
-    assert error["code"] == UnsupportedFormat.code
-    assert "member.old/snap/db" in error["message"]
+    assert result.status == 0, result.err
+    assert restored_keys(stock_tools, cli.directory / "out.db") == KEYS
 
 
 def test_the_wal_counts_toward_the_size_limit(member: Member, tmp_path: Path) -> None:

@@ -410,8 +410,6 @@ def test_rejects_a_damaged_file(env: FakeEnvironment, body: bytes) -> None:
             "0000000000000002-00000000000186a1.snap", b"\x08\x01\x12\x03abc", "raft snapshot", id="a raft snapshot"
         ),
         pytest.param("two.zip", zip_archive({"a": b"1", "b": b"2"}), "2 files", id="a zip of other files"),
-        pytest.param("two.zip", zip_archive({"a.db": PLAIN, "b.db": PLAIN}), "2 files", id="a zip of two databases"),
-        pytest.param("two.tar", tar_archive({"a.db": PLAIN, "b.db": PLAIN}), "2 files", id="a tar of two databases"),
         pytest.param("none.zip", zip_archive({}), "0 files", id="an empty zip"),
         pytest.param("deep.zst", zstd(zstd(zstd(zstd(zstd(b"x"))))), "layers", id="too many layers"),
         pytest.param(
@@ -470,7 +468,7 @@ def test_rejects_a_path_that_is_not_a_regular_file(env: FakeEnvironment) -> None
     os.mkfifo(env.directory / "pipe")
 
     assert_import_fails(env, env.directory / "none.db", errors.FileUnreadable)
-    assert "verify-external" in assert_import_fails(env, env.directory, errors.FileUnreadable).next_step
+    assert "no etcd snapshot" in assert_import_fails(env, env.directory, errors.FileUnreadable).message
     assert "not a regular file" in assert_import_fails(env, env.directory / "pipe", errors.FileUnreadable).message
 
 

@@ -283,7 +283,7 @@ def test_root_shell_is_the_only_documented_way_to_run_as_root() -> None:
 
     assert all(unportable.search(example) for example in examples)
     assert find_problems([*USER_FACING_FILES, *packaging], unportable.findall) == []
-    assert f"    {ROOT_SHELL.text}\n" in (ROOT / "docs" / "outage.md").read_text()
+    assert f"\n{ROOT_SHELL.text}\n" in (ROOT / "docs" / "outage.md").read_text()
 
 
 def test_every_page_in_a_docs_command_exists() -> None:

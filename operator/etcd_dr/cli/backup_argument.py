@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.config.stores.argument import resolve_store
-from etcd_dr.domain.snapshots.selection import is_selector
+from etcd_dr.domain.snapshots.selection import ALIASES, is_snapshot_id
 from etcd_dr.errors import UsageError
 
 if TYPE_CHECKING:
@@ -39,12 +39,12 @@ _URL = re.compile(r"[a-zA-Z][a-zA-Z0-9+]*://")
 def is_backup_path(invocation: Invocation, argument: str | None) -> bool:
     """Return whether an argument is a path or a URL.
 
-    If a store is configured, an ID or an alias selects a stored snapshot even if a file has that name. That file is
-    probably an earlier download.
+    An alias is never a path. If a store is configured, an ID selects a stored snapshot even if a file has that name,
+    because that file is probably an earlier download.
     """
-    if not argument:
+    if not argument or argument.lower() in ALIASES:
         return False
-    if not is_selector(argument):
+    if not is_snapshot_id(argument):
         return os.sep in argument or "." in argument or os.path.lexists(argument)
     return os.path.lexists(argument) and local_settings(invocation).store is None
 

@@ -144,7 +144,7 @@ def managed_cluster_error(server: DistributionServer) -> NothingPossible:
     else:
         steps = [
             ShellCommand("mkdir k0s && tar -xzf K0S_BACKUP.tar.gz -C k0s --exclude etcd-snapshot.db"),
-            ShellCommand("etcd-dr snapshot download --with-revision-bump --to k0s/etcd-snapshot.db"),
+            ShellCommand("etcd-dr snapshot download K0S_BACKUP.tar.gz --with-revision-bump --to k0s/etcd-snapshot.db"),
             ShellCommand("(set -C; cd k0s && tar -czf - * > ../restore.tar.gz) && k0s restore restore.tar.gz"),
         ]
     return NothingPossible(

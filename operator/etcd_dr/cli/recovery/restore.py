@@ -120,9 +120,6 @@ def restore(invocation: Invocation, options: RestoreOptions) -> int:
       # Restore a file that etcdctl has saved
       etcd-dr restore /var/backups/snapshot.db
 
-      # Recover the cluster, and replace the lost machine cp2
-      etcd-dr restore --identity etcd-dr.key --new-node cp2=10.1.0.2
-
       # Roll a running cluster back to 10:42 UTC, discarding all later writes
       etcd-dr restore --at 10:42 --allow-data-loss
     """

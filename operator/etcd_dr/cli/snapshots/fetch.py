@@ -48,6 +48,7 @@ from etcd_dr.domain.changes.change_log import RestorePoint
 from etcd_dr.domain.cluster import outgrows_default_quota
 from etcd_dr.domain.nodes.distributions import server_from_path
 from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
+from etcd_dr.domain.snapshots.selection import ALIASES
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_size, format_timestamp
 from etcd_dr.errors import SnapshotNotFound, UsageError
@@ -194,7 +195,7 @@ def _backup_argument(invocation: Invocation, selection: RestorePointOptions) -> 
     """Return the path or URL of the backup to convert, or None to download a stored snapshot."""
     argument = selection.snapshot
     if argument is not None:
-        is_data_directory = argument not in ("latest", "latest-verified") and os.path.isdir(Path(argument, "member"))  # noqa: PTH112 - never raises
+        is_data_directory = argument.lower() not in ALIASES and os.path.isdir(Path(argument, "member"))  # noqa: PTH112 - never raises
         return argument if is_data_directory or is_backup_path(invocation, argument) else None
     has_store = invocation.configured_target(queries_members=False).store is not None
     return find_default_directory() if not has_store and selection == RestorePointOptions() else None

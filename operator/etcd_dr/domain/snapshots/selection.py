@@ -50,6 +50,7 @@ from etcd_dr.redaction import redact_keys
 MIN_PREFIX_LENGTH = 4
 _MAX_LISTED_SNAPSHOTS = 8
 _UNDELETE = hint("Restore the hidden snapshots first:", ShellCommand("etcd-dr snapshot undelete"))
+ALIASES = ("latest", "latest-verified")
 _PREFIX = re.compile(r"[0-9a-ftz-]{1,40}")
 _DATE = re.compile(r"\d{4}-\d{2}-\d{2}")
 
@@ -99,14 +100,14 @@ class SnapshotSelection:
     note: str = ""
 
 
-def is_selector(text: str) -> bool:
-    text = text.strip().lower()
-    return text in ("latest", "latest-verified") or (len(text) >= MIN_PREFIX_LENGTH and bool(_PREFIX.fullmatch(text)))
+def is_snapshot_id(text: str) -> bool:
+    """Return whether `text` is a valid snapshot ID or ID prefix."""
+    return len(text) >= MIN_PREFIX_LENGTH and _PREFIX.fullmatch(text.lower()) is not None
 
 
 def parse_selector(text: str) -> Selector:
     text = redact_keys(text).strip().lower()
-    if text in ("latest", "latest-verified"):
+    if text in ALIASES:
         return Latest(verified=text == "latest-verified")
     if not _PREFIX.fullmatch(text):
         raise UsageError(

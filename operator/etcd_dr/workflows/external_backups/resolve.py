@@ -43,7 +43,7 @@ from etcd_dr.workflows.external_backups.data_directory import BackupDependencies
 from etcd_dr.workflows.external_backups.data_time import newest_time_in
 from etcd_dr.workflows.external_backups.identify import identify_head
 from etcd_dr.workflows.external_backups.locations import BackupArchive, BackupDirectory, BackupLocation, BackupSource
-from etcd_dr.workflows.external_backups.unwrap import SeveralDatabases
+from etcd_dr.workflows.external_backups.unwrap import entries_to_choose_from
 from etcd_dr.workflows.wal_replay.local_files import find_local_member
 
 _Opened = TypeVar("_Opened")
@@ -52,6 +52,7 @@ _MAX_IDENTIFIED = 100
 _MAX_EXAMINED = 32
 _MAX_UNRELATED_READS = 3
 _MAX_LISTED = 5
+_POSSIBLE_BACKUPS = (BackupContent.DATABASE, None)
 _UNKNOWN_CONTENTS = (BackupContent.ENCRYPTED, BackupContent.UNSUPPORTED, BackupContent.UNREADABLE)
 
 
@@ -86,8 +87,10 @@ def open_resolved(
     with ExitStack() as stack:
         try:
             opened = stack.enter_context(open_source(resolved.source))
-        except SeveralDatabases as archive:
-            inner = resolver.choose(BackupArchive(resolved.source, archive.files))
+        except UnsupportedFormat as error:
+            if not (entries := entries_to_choose_from(error)):
+                raise
+            inner = resolver.choose(BackupArchive(resolved.source, entries))
             resolved = replace(inner, warnings=(*resolved.warnings, *inner.warnings))
             opened = stack.enter_context(open_source(resolved.source))
         yield opened, resolved
@@ -181,7 +184,7 @@ class _Resolver:
 
     def choose(self, location: BackupLocation) -> ResolvedBackup:
         candidates = find_candidates(location.files)
-        if len(candidates) == 1:
+        if len(candidates) == 1 and _identify(location, candidates[0], self.dependencies) in _POSSIBLE_BACKUPS:
             source = location.source(candidates[0].name)
             return ResolvedBackup(
                 source, "" if source.name == location.name else f"using {escape_unprintable(source.name)}"
@@ -208,11 +211,12 @@ class _Resolver:
             )
             raise unknown.error
 
+        skipped = [entry for entry in failed if entry in newer or not entry.candidate.is_dated]
         warnings = [
-            f"skipped {survey.display(entry.candidate)}: {entry.error.message}" for entry in newer[:_MAX_LISTED]
+            f"skipped {survey.display(entry.candidate)}: {entry.error.message}" for entry in skipped[:_MAX_LISTED]
         ]
-        if len(newer) > _MAX_LISTED:
-            warnings.append(f"skipped {format_count(len(newer) - _MAX_LISTED, 'more damaged backup')}")
+        if len(skipped) > _MAX_LISTED:
+            warnings.append(f"skipped {format_count(len(skipped) - _MAX_LISTED, 'more unusable backup')}")
         empty = [backup for backup in survey.intact if not backup.live_keys and backup.is_later_than(chosen)]
         warnings += (f"skipped {survey.display(backup.candidate)}: it has no keys" for backup in empty[:_MAX_LISTED])
         inner = survey.inner.get(chosen.candidate.name) or ResolvedBackup(location.source(chosen.candidate.name))
@@ -267,10 +271,11 @@ class _Resolver:
                 name = backup.plain.name
                 data_time = name.taken_at if not name.assumption else None
                 data_time = data_time or newest_time_in(backup.plain.path, now=context.clock.now())
-        except SeveralDatabases as archive:
-            if source.entry:  # An entry of an inner archive cannot be selected.
+        except UnsupportedFormat as error:
+            entries = entries_to_choose_from(error)
+            if source.entry or not entries:  # An entry of an inner archive cannot be selected.
                 raise
-            inner, examined = self._choose(BackupArchive(source, archive.files), find_candidates(archive.files))
+            inner, examined = self._choose(BackupArchive(source, entries), find_candidates(entries))
             survey.inner[candidate.name] = inner
             return replace(examined, candidate=candidate)
         identity = (value for member in status.members for value in (format_etcd_id(member.id), *member.peer_urls))

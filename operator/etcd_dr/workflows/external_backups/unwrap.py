@@ -30,6 +30,7 @@ from typing import IO, TYPE_CHECKING, Protocol
 from etcd_dr import boltdb
 from etcd_dr.domain.backup_names import FIRST_ETCD_RELEASE, ParsedBackupName, parse_backup_name
 from etcd_dr.domain.database import Damage
+from etcd_dr.domain.external_backups.candidates import find_candidates
 from etcd_dr.domain.external_backups.classification import NameMatch, match_name
 from etcd_dr.domain.external_backups.file_kind import (
     HEAD_BYTES,
@@ -76,10 +77,16 @@ class UnwrapDependencies(Protocol):
     def scratch(self) -> ScratchSpace: ...
 
 
-class SeveralDatabases(UnsupportedFormat):
-    """The archive contains more than one backup. `files` lists their entries."""
+class _SeveralBackups(Exception):
+    """The cause of the UnsupportedFormat for an archive with more than one backup."""
 
-    files: Sequence[ListedBackupFile] = ()
+    def __init__(self, files: Sequence[ListedBackupFile]) -> None:
+        self.files = files
+
+
+def entries_to_choose_from(error: UnsupportedFormat) -> Sequence[ListedBackupFile]:
+    """Return the files of an archive's backups, if `unwrap_file` has failed because there are several."""
+    return error.__cause__.files if isinstance(error.__cause__, _SeveralBackups) else ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -369,6 +376,13 @@ def _select_entries(files: Sequence[_PackedFile], entry: str) -> list[_PackedFil
     return selected
 
 
+def _list_entries(entries: Sequence[_PackedFile]) -> list[ListedBackupFile]:
+    return [
+        ListedBackupFile(entry.relative_name, entry.size_bytes, entry.changed_at or FIRST_ETCD_RELEASE)
+        for entry in entries
+    ]
+
+
 def _extract_hint(layer: FileFormat) -> str:
     return hint(
         "Extract the archive, then specify the database file or the data directory:",
@@ -531,8 +545,15 @@ class _Unwrapper:
             ]
             layers = [entry for entry, kind in kinds if kind is not None and kind.is_layer]
             chosen = databases or layers
-            if len(chosen) > 1:
-                raise self._several_databases(chosen, layer)
+            listed = _list_entries([*chosen, *(entry for entry in files if entry.name.endswith(".wal"))])
+            if len(backups := find_candidates(listed)) > 1:
+                names = ", ".join(escape_unprintable(backup.name) for backup in backups[:_MAX_LISTED_ENTRIES])
+                raise UnsupportedFormat(
+                    f"the {layer.value} archive must contain exactly one etcd database, but it has {len(backups)} "
+                    f"possible backups: {names}",
+                    subject=self.name,
+                    next_step=_extract_hint(layer),
+                ) from _SeveralBackups(listed)
         if len(chosen) != 1:
             raise UnsupportedFormat(
                 f"the {layer.value} archive contains {format_count(total, 'file')}, but must contain exactly one "
@@ -542,20 +563,6 @@ class _Unwrapper:
             )
         self._check_size(chosen[0].size_bytes)
         return chosen[0]
-
-    def _several_databases(self, entries: Sequence[_PackedFile], layer: FileFormat) -> SeveralDatabases:
-        names = ", ".join(escape_unprintable(entry.name) for entry in entries[:_MAX_LISTED_ENTRIES])
-        error = SeveralDatabases(
-            f"the {layer.value} archive must contain exactly one etcd database, but {len(entries)} of its files may be "
-            f"one: {names}",
-            subject=self.name,
-            next_step=_extract_hint(layer),
-        )
-        error.files = [
-            ListedBackupFile(entry.relative_name, entry.size_bytes, entry.changed_at or FIRST_ETCD_RELEASE)
-            for entry in entries
-        ]
-        return error
 
     def _check_size(self, size_bytes: int) -> None:
         if size_bytes > self.limit_bytes:

@@ -29,7 +29,12 @@ from etcd_dr.ports.etcd import DatabaseHistory, EtcdConnector
 from etcd_dr.ports.files import ScratchSpace
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.external_backups.locations import BackupSource
-from etcd_dr.workflows.external_backups.unwrap import SeveralDatabases, UnwrapDependencies, UnwrappedMember, unwrap_file
+from etcd_dr.workflows.external_backups.unwrap import (
+    UnwrapDependencies,
+    UnwrappedMember,
+    entries_to_choose_from,
+    unwrap_file,
+)
 from etcd_dr.workflows.transfer import read_plain, receive_stream
 
 
@@ -129,7 +134,7 @@ def open_file(
             )
         except UnsupportedFormat as error:
             # A database is recognized by its meta pages, so one that has lost both has an unknown format.
-            if isinstance(error, SeveralDatabases) or has_meta_page(path):
+            if entries_to_choose_from(error) or has_meta_page(path):
                 raise
             try:
                 database = stack.enter_context(open_examined(path, name=name, taken_at=None, context=context))
