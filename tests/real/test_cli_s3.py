@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
+import gzip
 import hashlib
 import os
 import signal
 import socket
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from builders.command_line import CommandLine, CommandResult
+from fakes.backup_files import snapshot_bytes
 from fakes.etcd_database import EtcdDatabase
 from fakes.loopback import closed_port
 from real.etcd_command_line import assert_fails_with
 from real.peers.s3_server import ADMIN, S3Credentials
 from real.peers.unresponsive_server import unresponsive_port
 from real.peers.weed import READER, WeedS3
-from real.store_settings import key_files
+from real.store_settings import key_files, open_bucket, s3_section
 
 pytestmark = pytest.mark.suite("integration")
 
@@ -164,3 +167,23 @@ def test_first_signal_cancels_a_request_to_an_unresponsive_server(
     assert f"error: the operation was canceled ({signal_number.name})" in errors
     assert "  next: " in errors
     assert "Traceback" not in errors
+
+
+def test_backups_of_another_tool_are_used_by_their_url(bucket: BucketCli, s3_server: WeedS3, tmp_path: Path) -> None:
+    """The layout is that of kOps, and its last upload was interrupted."""
+    older, newer = snapshot_bytes(10), snapshot_bytes(20)
+    bodies = {19: gzip.compress(older), 20: gzip.compress(newer), 21: gzip.compress(newer)[:-50]}
+    keys = {day: f"etcd/2026-08-{day}T10:00:00Z-000001/etcd.backup.gz" for day in bodies}
+    with closing(open_bucket(s3_section(s3_server, bucket.name, tmp_path / "admin"))) as admin:
+        for day, body in bodies.items():
+            admin.put(keys[day], body, if_absent=False)
+
+    as_store = bucket("download", "--to", tmp_path / "none.db")
+    newest = bucket.cli("snapshot", "download", bucket.url(), "--to", tmp_path / "newest.db")
+    one = bucket.cli("snapshot", "download", bucket.url(f"s3://{bucket.name}/{keys[19]}"), "--to", tmp_path / "one.db")
+
+    assert "etcd-dr snapshot download 's3://" in as_store.error["next_step"]
+    assert f"skipped s3://{bucket.name}/etcd/2026-08-21" in newest.err
+    assert (tmp_path / "newest.db").read_bytes() == newer
+    assert one.status == 0, one.err
+    assert (tmp_path / "one.db").read_bytes() == older

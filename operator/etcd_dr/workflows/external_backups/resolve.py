@@ -183,12 +183,13 @@ class _Resolver:
         )
 
     def choose(self, location: BackupLocation) -> ResolvedBackup:
-        candidates = find_candidates(location.files)
+        files = location.files
+        if len(files) == 1 and location.name_of(files[0].name) == location.name:  # The URL of an object
+            return ResolvedBackup(location.source(files[0].name))
+        candidates = find_candidates(files)
         if len(candidates) == 1 and _identify(location, candidates[0], self.dependencies) in _POSSIBLE_BACKUPS:
             source = location.source(candidates[0].name)
-            return ResolvedBackup(
-                source, "" if source.name == location.name else f"using {escape_unprintable(source.name)}"
-            )
+            return ResolvedBackup(source, f"using {escape_unprintable(source.name)}")
         return self._choose(location, candidates)[0]
 
     def _choose(
