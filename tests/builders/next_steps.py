@@ -38,6 +38,8 @@ PROCEDURES = {
 
 DOCTOR_EXPLANATIONS = {
     "backup.none": 2,
+    "data.copy_found": 6,
+    "data.left_behind": 6,
     "etcd.not_bootstrapped": 2,
     "etcd.readdressed": 2,
     "kubelet.not_registered": 3,
@@ -58,6 +60,7 @@ DOCTOR_PROCEDURES = {
     "data.several_clusters": 3,
     "etcd.flags": 2,
     "etcd.restore_failed": 2,
+    "host.address_lost": 3,
     "host.kubelet": 2,
     "kubelet.manifest": 2,
     "kubelet.no_address": 3,

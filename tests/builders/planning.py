@@ -309,6 +309,17 @@ class PlanningHarness(FakeEnvironment):
             self.member(name).peer_urls = old_urls
             self.member(name).stop()
 
+    def lose_address(self, *names: str) -> None:
+        """Move the Nth specified node from 10.0.0.N to 10.1.0.N. etcd stops, because its flags have the old address."""
+        self.stop(*names)
+        for number, name in enumerate(names, start=1):
+            node = self.node(name)
+            assert node.launch is not None
+            settings = {**node.launch.settings, "listen-peer-urls": f"https://10.0.0.{number}:2380"}
+            node.launch = replace(node.launch, settings=settings)
+            node.addresses = frozenset({f"10.1.0.{number}", "127.0.0.1"})
+            node.checked_ip_versions = frozenset({4})
+
     def set_progress(self, *names: str, revision: int, raft_index: int) -> None:
         """Set the revision and the Raft index, both in the members' status and in their data directories."""
         for name in names:

@@ -294,6 +294,18 @@ def test_detects_a_changed_peer_address(node: StoppedNode) -> None:
 
 
 @pytest.mark.suite("integration")
+def test_detects_an_address_that_the_node_has_lost(node: StoppedNode) -> None:
+    node.write_etcd_manifest("--listen-peer-urls=https://192.0.2.1:2380")  # No host has this address (RFC 5737).
+    report = node.examine(deadline=TIMEOUT_SECONDS)
+    if 4 not in report.checked_ip_versions:
+        pytest.skip("this machine can bind any address")
+
+    assert_diagnosis(node, finding="host.address_lost", verdict=MemberVerdict.DOWN, cause=Cause.ADDRESS_LOST)
+    assert report.etcd is not None
+    assert report.etcd.listener_files == (str(node.manifests / "etcd.yaml"),)
+
+
+@pytest.mark.suite("integration")
 def test_detects_force_new_cluster(node: StoppedNode) -> None:
     node.write_etcd_manifest("--force-new-cluster")
 

@@ -122,6 +122,7 @@ class FakeNode:
         self.has_concurrent_writes = False
         """If true, the database changes during an inspection and cannot be read while etcd is running."""
         self.addresses = frozenset({"127.0.0.1"})
+        self.checked_ip_versions: frozenset[int] = frozenset()
         self.registered_peer_urls: tuple[str, ...] = ()
         """This member's peer URLs in the member list. Defaults to the URLs in `launch`."""
         self.peer_urls_by_member_id: Mapping[int, tuple[str, ...]] = {}
@@ -477,6 +478,7 @@ class FakeNode:
             is_api_server_only=self.launch is None and self.api_server is not None,
             log_tail=self.log_tail,
             addresses=self.addresses,
+            checked_ip_versions=self.checked_ip_versions,
             clock=self.clock,
             is_blank=self.is_blank,
         )

@@ -13,6 +13,7 @@ from etcd_dr.domain.members.member_records import MemberRecords, RaftSnapshot
 from etcd_dr.domain.members.observation import ClockReading, ProbeResult
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.nodes.etcd import ConfigFileFault, DataState, LaunchConfig, MissingDisk
+from etcd_dr.domain.nodes.leftover_data import DatabaseOutline, LeftoverData, LeftoverSearch
 from etcd_dr.domain.nodes.report import (
     ContainerStatus,
     DiskSpace,
@@ -34,6 +35,9 @@ NO_DATA = DataState("/var/lib/etcd", exists=False)
 HEALTHY_DISK = DiskSpace(40 << 30, 50 << 30, 900_000, 1_000_000, "xfs")
 PKI = "/etc/kubernetes/pki/etcd"
 MEMBERS = tuple(Member(i, f"cp{i}", (f"https://10.0.0.{i}:2380",), (f"https://10.0.0.{i}:2379",)) for i in (1, 2, 3))
+RENAMED_MEMBER = LeftoverData(
+    "/var/lib/etcd/member.bak", 20 << 20, NOW - timedelta(hours=3), is_directory=True, outline=DatabaseOutline(500)
+)
 INITIAL_CLUSTER = ",".join(f"cp{i}=https://10.0.0.{i}:2380" for i in (1, 2, 3))
 
 
@@ -226,11 +230,16 @@ HOST_EXAMPLES = {
     ),
     "host.port_closed": with_third_node(listening=frozenset({2379})),
     "host.port_taken": with_third_node(is_running=False),
+    "host.address_lost": with_third_node(
+        is_running=False, listening=None, addresses=frozenset({"10.0.0.9"}), checked_ip_versions=frozenset({4})
+    ),
     "apiserver.down": with_third_node(is_apiserver_running=False),
     "apiserver.flags": with_third_node(is_apiserver_running=False, apiserver_flag_error="Error: unknown flag: --x"),
     "pod.moved": with_third_node(misplaced_manifests={"kube-apiserver.yaml": ("/root/kube-apiserver.yaml",)}),
     "apiserver.etcd_servers": with_third_node(manifests=ProbeResult((api_server("https://10.9.9.9:2379"),))),
     "data.missing": with_third_node(data=NO_DATA),
+    "data.left_behind": with_third_node(leftover_search=LeftoverSearch((RENAMED_MEMBER,), DatabaseOutline(2))),
+    "data.copy_found": observe_hosts(node(1, data=NO_DATA, leftover_search=LeftoverSearch((RENAMED_MEMBER,)))),
     "data.not_mounted": with_third_node(**UNMOUNTED),
     "data.damaged": with_third_node(data=DATA_WITHOUT_WAL),
     "data.owner": with_third_node(process_uid=1000),

@@ -378,6 +378,7 @@ def test_error_says_what_is_left_if_no_method_is_available(make_driver: MakeDriv
     assert "the database has no valid meta page" in result.err
     assert f"keys list --all --from {driver.data_dir('m1')}" in result.err
     assert "/var/backups" in result.err
+    assert " PATH" in result.err
     assert download.status == SnapshotDamaged.exit_status
 
 

@@ -29,7 +29,7 @@ from typing import Any, ClassVar
 import yaml
 
 from etcd_dr.domain.nodes.distributions import DistributionServer, server_from_path
-from etcd_dr.domain.nodes.etcd import ConfigFileFault, LaunchConfig, SettingsBySource, parse_flags
+from etcd_dr.domain.nodes.etcd import LISTENER_FLAGS, ConfigFileFault, LaunchConfig, SettingsBySource, parse_flags
 from etcd_dr.domain.yaml_loader import LimitedLoader, load_documents, load_yaml
 from etcd_dr.domain.yaml_text import dump_yaml
 
@@ -322,6 +322,7 @@ class EtcdSettings:
             config_file=path,
             forces_new_cluster=force_location,
             force_flag_file=force_file,
+            listener_files=self._locate_listeners(files or {}),
             peer_listeners=_split_list(self.get("listen-peer-urls") or _DEFAULT_PEER_URL),
             settings=self._flags_and_variables() if in_config is None else {_CONFIG_FILE: path, **in_config},
             settings_by_source=SettingsBySource(
@@ -341,6 +342,10 @@ class EtcdSettings:
                 "for the initial bootstrap)"
             )
         return self.uncertainty
+
+    def _locate_listeners(self, files: Mapping[str, str]) -> tuple[str, ...]:
+        urls = [url for flag in LISTENER_FLAGS for url in _split_list(self.get(flag) or "")]
+        return tuple(path for path, text in files.items() if any(url in text for url in urls))
 
     def _locate_force_flag(self, files: Mapping[str, str]) -> tuple[str, str]:
         """Find where --force-new-cluster is set, and return a description and the file path.

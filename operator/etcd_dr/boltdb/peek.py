@@ -39,6 +39,7 @@ from etcd_dr.boltdb.single_pages import (
 from etcd_dr.boltdb.source import TRAILER_BYTES, TRAILER_MODULUS
 from etcd_dr.domain.database import DatabasePeek, KeyVersion, StoredVersions, parse_record_key
 from etcd_dr.domain.keys.ranges import KeyRange
+from etcd_dr.domain.nodes.leftover_data import DatabaseOutline
 from etcd_dr.errors import RevisionUnavailable
 from etcd_dr.hints import ShellCommand, hint
 
@@ -46,6 +47,7 @@ _FILLERS = b"\0\t\n\r\x1a \xff"
 _CHUNK_BYTES = 1 << 20
 _MAX_SAMPLE_CANDIDATES = 20_000
 _RECORDS_PER_LOOKUP = 8
+_OLDEST_RECORD_COUNT = 16
 _TOMBSTONE_BYTES = 18  # revision.go: 8 bytes main, '_', 8 bytes sub, and 't' for a deletion
 
 Record = tuple[bytes, memoryview]
@@ -75,6 +77,23 @@ def peek(read_at: ReadAt, *, is_in_use: bool = False) -> DatabasePeek:
     if is_in_use and _newest_txid(read_at) != pages.txid:
         raise PeekFailed("the database was modified while it was being read")
     return result
+
+
+def read_outline(read_at: ReadAt) -> DatabaseOutline:
+    """Read the size, the position and the oldest records of a database. Raises PeekFailed if a page is damaged.
+
+    Some pages are requested twice, so `read_at` should have a cache.
+    """
+    meta = _newest_meta(read_at)
+    position = peek(read_at)
+    pages, buckets = open_buckets(read_at)
+    oldest = islice(iter_bucket_elements(pages, buckets[b"key"]), _OLDEST_RECORD_COUNT)
+    return DatabaseOutline(
+        revision=position.revision,
+        applied_index=position.consistent_index,
+        used_bytes=meta.high_water * meta.page_size,
+        oldest_records={element.key: element.value for element in oldest},
+    )
 
 
 def peek_records(read_at: ReadAt) -> tuple[DatabasePeek, bool]:

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-_DATA_LOSS_CODES = frozenset({"data.older_than_snapshot", "data.mass_deletion"})
+_DATA_LOSS_CODES = frozenset({"data.older_than_snapshot", "data.left_behind", "data.mass_deletion"})
 
 
 EvidenceValue = str | int | float | bool | None

@@ -8,6 +8,7 @@ directory times out only after it has made no progress for that long.
 protocol, which a platform either implements completely or omits:
 
     CheckableNode       local, systemd, static-pod
+    SearchableNode      local, systemd, static-pod
     FencingNode         local, systemd, static-pod
     KubeletNode         systemd, static-pod
     KubeadmNode         systemd, static-pod (see `ports/kubeadm.py`)
@@ -36,6 +37,7 @@ from typing import Protocol, runtime_checkable
 from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.nodes.etcd import DataState, SettingsTrial
 from etcd_dr.domain.nodes.installation import Installation
+from etcd_dr.domain.nodes.leftover_data import LeftoverSearch
 from etcd_dr.domain.nodes.report import DiskSpace, NodeReport, UnmetNeeds
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.ports.kubernetes import ApiAccess
@@ -110,6 +112,18 @@ class ComparableNode(Protocol):
 
     def read_v2_keys(self, *, deadline: float) -> Collection[str]:
         """Return the keys of the v2 API that are in the Raft snapshot and the WAL."""
+
+
+@runtime_checkable
+class SearchableNode(Protocol):
+    """A machine on which etcd-dr can run, and can therefore restore the data that it finds there."""
+
+    def search_leftovers(self, report: NodeReport, *, needs_source: bool, deadline: float) -> LeftoverSearch:
+        """Search the usual places for etcd data that the member does not use. Failures are part of the result.
+
+        `report` is the node's latest inspection. If `needs_source` is false, a database is read only if the member's
+        current data may have replaced it.
+        """
 
 
 class InspectableControlPlane(Protocol):

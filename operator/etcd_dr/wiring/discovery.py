@@ -29,6 +29,7 @@ from etcd_dr.config.connections import (
 )
 from etcd_dr.config.target import Target
 from etcd_dr.domain.cluster import Member
+from etcd_dr.domain.health.faults import stale_peer_urls
 from etcd_dr.domain.members.urls import is_loopback, url_host_port
 from etcd_dr.domain.nodes.discovery import (
     CLIENT_PORT,
@@ -39,6 +40,8 @@ from etcd_dr.domain.nodes.discovery import (
     preferred_url,
     routable_hosts,
 )
+from etcd_dr.domain.nodes.lost_addresses import find_lost_addresses
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.errors import ConfigError, EtcdError, Failure, MemberUnreachable, NodeError
 from etcd_dr.ports.context import Context
@@ -81,6 +84,7 @@ class ClusterDetector:
         self._ssh = target.ssh or SshSection.model_construct()
         self._shells: dict[str, Shell] = {}
         self._is_tunneled: dict[str, bool] = {}
+        self._reports: dict[str, NodeReport | None] = {}
         self._tls = ClientTls()
         self._stored_urls = stored_urls
         self.uncertain_local_node: DiscoveredNode | None = None
@@ -120,7 +124,7 @@ class ClusterDetector:
         control_plane = open_nodes(self._control_plane([node]), self._context.cancellation)
         with closing(control_plane), suppress(NodeError):
             if members := read_member_list(control_plane.nodes[0].member_files(deadline=_NODE_SECONDS)):
-                return members
+                return self._with_current_urls(members, [node])
         return [Member(0, name, urls, ()) for name, urls in node.setup.launch.initial_members.items()]
 
     def member_lists(self, nodes: Sequence[DiscoveredNode]) -> Sequence[Sequence[Member]]:
@@ -136,7 +140,41 @@ class ClusterDetector:
             except (EtcdError, ConfigError):
                 return ()  # the command itself connects to this member later, and reports the cause
 
-        return [members for members in run_all(query, etcd.endpoints, limit=_PARALLEL_CONNECTIONS) if members]
+        lists = run_all(query, etcd.endpoints, limit=_PARALLEL_CONNECTIONS)
+        return [self._with_current_urls(members, nodes) for members in lists if members]
+
+    def _with_current_urls(self, members: Sequence[Member], nodes: Sequence[DiscoveredNode]) -> Sequence[Member]:
+        """Add the configured client URLs to each member whose node has a new address.
+
+        The member's old address would otherwise appear to be another node.
+        """
+        result = list(members)
+        for node in nodes:
+            if node.setup is None or any(map(node.runs_member, members)):
+                continue
+            launch = node.setup.launch
+            for index, member in enumerate(members):
+                if member.name == launch.member_name and self._has_moved(member, node):
+                    result[index] = replace(member, client_urls=(*launch.client_urls, *member.client_urls))
+        return result
+
+    def _has_moved(self, member: Member, node: DiscoveredNode) -> bool:
+        report = self._read_report(node)
+        if report is None or report.etcd is None or report.data is None or report.data.member_id != member.id:
+            return False
+        return bool(stale_peer_urls(report.etcd, report.data, listed=member.peer_urls, addresses=report.addresses))
+
+    def _has_lost_address(self, node: DiscoveredNode) -> bool:
+        report = self._read_report(node)
+        return report is not None and bool(find_lost_addresses(report))
+
+    def _read_report(self, node: DiscoveredNode) -> NodeReport | None:
+        if node.address not in self._reports:
+            self._reports[node.address] = None
+            control_plane = open_nodes(self._control_plane([node]), self._context.cancellation)
+            with closing(control_plane), suppress(NodeError, ConfigError):
+                self._reports[node.address] = control_plane.nodes[0].inspect(deadline=_NODE_SECONDS)
+        return self._reports[node.address]
 
     def target_for(self, discovery: NodeDiscoveryResult, *, adds_endpoints: bool = True) -> Target:
         """Return a copy of the target that includes the discovered nodes.
@@ -160,7 +198,8 @@ class ClusterDetector:
             if endpoint is None or node.is_local or is_tunneled:
                 continue
             error = None if is_loopback(endpoint.url) else try_direct_connection(endpoint)
-            if is_loopback(endpoint.url) or not isinstance(error, ConnectionRefusedError | None):
+            is_blocked = is_loopback(endpoint.url) or not isinstance(error, ConnectionRefusedError | None)
+            if is_blocked and not self._has_lost_address(node):  # The assessment explains a lost address.
                 unreachable.append(endpoint.url)
         return unreachable
 

@@ -177,6 +177,32 @@ def test_only_disarms_a_corrupt_alarm_if_the_hashes_match(planning: PlanningHarn
     assert result.steps(DefragmentMember) == []
 
 
+@pytest.mark.parametrize("names", [("cp3",), ALL_MEMBERS], ids=["with quorum", "all members"])
+def test_names_both_addresses_instead_of_planning_if_etcd_cannot_bind(
+    planning: PlanningHarness, names: tuple[str, ...]
+) -> None:
+    planning.save_snapshot()
+    planning.lose_address(*names)
+
+    result = planning.assess()
+
+    assert result.causes == dict.fromkeys(names, Cause.ADDRESS_LOST)
+    assert result.recommended is None
+    error = result.expect_planning_error()
+    assert "10.0.0.1" in error.message
+    assert "10.1.0.1" in error.message
+
+
+def test_starts_a_majority_without_the_member_that_cannot_bind(planning: PlanningHarness) -> None:
+    planning.stop("cp1", "cp2")
+    planning.lose_address("cp3")
+
+    result = planning.assess()
+
+    assert result.recommended.method is RecoveryMethod.START
+    assert result.recommended.target == "cp1,cp2"
+
+
 def test_updates_the_peer_urls_of_a_member_whose_address_changed(planning: PlanningHarness) -> None:
     planning.change_address("cp3")
 

@@ -31,6 +31,7 @@ from etcd_dr.adapters.nodes import scripts
 from etcd_dr.adapters.nodes.api_server_setup import read_api_server_setup
 from etcd_dr.adapters.nodes.certificate_files import decode_embedded, parse_certificates
 from etcd_dr.adapters.nodes.inspection import CLIENT_FLAGS, NodeProbe
+from etcd_dr.adapters.nodes.leftover_search import BACKUP_LOCATIONS
 from etcd_dr.adapters.nodes.node import FencingService, FencingShellNode
 from etcd_dr.adapters.nodes.shell import NodeSession
 from etcd_dr.config.connections import StaticPodSection
@@ -198,6 +199,8 @@ class KubernetesService(FencingService):
 
 class KubernetesNode(FencingShellNode[KubernetesService], ShellKubeadmNode[KubernetesService], KubeadmNode):
     """A machine that runs etcd, the static pods of Kubernetes, or both."""
+
+    backup_locations = BACKUP_LOCATIONS
 
     def start_writers(self, *, recovery_id: str, deadline: float) -> None:
         self._open_service(deadline, recovery_id).pods.start_writers()

@@ -115,7 +115,7 @@ done
 for file in "$w"/*.wal "$d/member/snap/db"; do
   if [ -f "$file" ]; then printf 'written=%s\\n' "$(stat -c %Y -- "$file")"; fi
 done
-printf 'begun=%s\\n' "$(stat -c %W -- "$d/member" 2>/dev/null || true)"
+stat -c begun=%W -- "$d/member" "$w" 2>/dev/null || true
 for name in "$d".etcd-dr-* "$d"/member.etcd-dr-*; do
   case $name in *.partial*) continue ;; esac
   if [ -d "$name" ]; then printf 'aside=%s\\n' "$name"; fi
@@ -147,6 +147,9 @@ while read -r sign address; do
   esac
 done 2>/dev/null < /proc/net/fib_trie || true
 while read -r address _; do printf 'address6=%s\\n' "$address"; done 2>/dev/null < /proc/net/if_inet6 || true
+for version in 4 6; do
+  if [ "$(cat /proc/sys/net/ipv$version/ip_nonlocal_bind 2>/dev/null)" = 0 ]; then echo "strict_bind=$version"; fi
+done
 """
 
 # Prints the /proc path and the size of a deleted file that etcd still has open. Arguments: DIRECTORY FILE_PATTERN.
@@ -286,7 +289,7 @@ class DataDirectory:
         damage = describe_data_damage(has_wal=has_wal, has_database=size is not None, unreadable=unreadable)
         modification_times = [int(value) for name, value in lines if name == "written" and value.isdigit()]
         # Some file systems and `stat` implementations do not report a creation time.
-        creation_time = int(fields["begun"]) if fields.get("begun", "").isdigit() else 0
+        creation_time = max((int(value) for name, value in lines if name == "begun" and value.isdigit()), default=0)
         state = DataState(
             directory=fields.get("directory", self._data_dir),
             exists=exists,
@@ -301,7 +304,9 @@ class DataDirectory:
             is_unused=is_unused,
             created_at=datetime.fromtimestamp(creation_time, tz=UTC) if creation_time else None,
         )
-        report = replace(report, addresses=frozenset(_parse_addresses(lines)))
+        # A sandbox may hide the routing table, in which case the addresses are unknown.
+        versions = (int(value) for name, value in lines if name == "strict_bind" and "address" in fields)
+        report = replace(report, addresses=frozenset(_parse_addresses(lines)), checked_ip_versions=frozenset(versions))
         if "unmounted" in fields and is_bare_mount_point(state):
             return replace(report, data=None, missing_disk=MissingDisk(fields["unmounted"], state.directory))
         return replace(
@@ -375,7 +380,7 @@ class DataDirectory:
 
     def read_records(self, revisions: Collection[int]) -> Mapping[bytes, bytes]:
         """Return the last few records at or before each revision. Raises NodeFault if they cannot be read."""
-        read_at = _page_reader(f"{self._data_dir}/{MEMBER_DATABASE_PATH}", self._session)
+        read_at = page_reader(f"{self._data_dir}/{MEMBER_DATABASE_PATH}", self._session)
         problem = ""
         for _ in range(_MAX_PEEK_ATTEMPTS):  # A running etcd may reuse a page before it is read.
             try:
@@ -421,7 +426,7 @@ class DataDirectory:
         return NodeFault("the path does not exist on the node", subject=f"{self._session.node}:{path}")
 
 
-def _page_reader(path: str, session: NodeSession) -> ReadAt:
+def page_reader(path: str, session: NodeSession) -> ReadAt:
     def read_at(offset: int, count: int) -> bytes:
         unit = _PEEK_BLOCK_BYTES
         first = offset // unit
@@ -439,7 +444,7 @@ def _peek_database(path: str, session: NodeSession, *, size: int, is_in_use: boo
     The error message is empty on success. A failed read is retried, because etcd may be modifying the file.
     """
 
-    read_at = _page_reader(path, session)
+    read_at = page_reader(path, session)
     if size == 0:
         return _UNUSED_DATABASE, "the file is empty"
     problem = ""

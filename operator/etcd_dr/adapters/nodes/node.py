@@ -14,12 +14,13 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path, PurePosixPath
-from typing import Any, Generic, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 from etcd_dr.adapters.etcd_settings import config_to_join
 from etcd_dr.adapters.nodes import scripts
 from etcd_dr.adapters.nodes.data_directory import DataDirectory
 from etcd_dr.adapters.nodes.inspection import NodeProbe
+from etcd_dr.adapters.nodes.leftover_search import search_leftovers
 from etcd_dr.adapters.nodes.member_files import ShellMemberFiles, read_member_records, read_v2_keys
 from etcd_dr.adapters.nodes.script_files import load_script
 from etcd_dr.adapters.nodes.settings_trial import NextStart, try_settings
@@ -30,12 +31,13 @@ from etcd_dr.config.connections import ControlPlaneSection, NodeSection
 from etcd_dr.domain.health.log_causes import has_served
 from etcd_dr.domain.members.member_records import FILES, MemberRecords
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig, SettingsTrial
+from etcd_dr.domain.nodes.leftover_data import LeftoverSearch
 from etcd_dr.domain.nodes.report import DiskSpace, NodeReport, UnmetNeeds
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.errors import NodeError, NodeFault, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
-from etcd_dr.ports.control_plane import CheckableNode, FencingNode
+from etcd_dr.ports.control_plane import CheckableNode, FencingNode, SearchableNode
 
 _UNMET_NEEDS = load_script(__file__, "unmet_needs")
 
@@ -314,8 +316,25 @@ class ShellNode(Generic[ServiceT]):
         self._shell.close()
 
 
-class FencingShellNode(ShellNode[_FencingServiceT], FencingNode, CheckableNode):
+class FencingShellNode(ShellNode[_FencingServiceT], FencingNode, CheckableNode, SearchableNode):
     """A machine whose service can stop and restart etcd's clients."""
+
+    backup_locations: ClassVar[Sequence[str]] = ()
+    """The shell patterns to search for leftover data, in addition to the surroundings of the data directory."""
+
+    def examine(self, *, reads_log: bool = False, deadline: float) -> NodeReport:
+        session = NodeSession.start(self._shell, deadline=deadline)
+        report = super().examine(reads_log=reads_log, deadline=deadline)
+        if report.failure is not None or report.is_api_server_only:
+            return report
+        needs_source = report.data is None or not report.data.is_usable
+        seconds = session.with_time_fraction(3 / 4).seconds_left
+        search = self.search_leftovers(report, needs_source=needs_source, deadline=seconds)
+        return replace(report, leftover_search=search)
+
+    def search_leftovers(self, report: NodeReport, *, needs_source: bool, deadline: float) -> LeftoverSearch:
+        session = NodeSession.start(self._shell, deadline=deadline)
+        return search_leftovers(session, report, locations=self.backup_locations, needs_source=needs_source)
 
     def examine_setup(self, *, deadline: float) -> NodeReport:
         service = self._open_service(deadline)

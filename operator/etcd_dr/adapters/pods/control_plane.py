@@ -324,7 +324,7 @@ class PodService(EtcdService):
             return replace(report, unknown_reason=error.message)
         # Omit the addresses, processes and files that describe the utility pod instead of the member.
         files = tuple(file for file in report.files if statefulset.is_mounted_from_api(file.path))
-        return replace(report, addresses=frozenset(), programs_by_port={}, files=files)
+        return replace(report, addresses=frozenset(), checked_ip_versions=frozenset(), programs_by_port={}, files=files)
 
     def _read_settings(self) -> tuple[EtcdSettings, LaunchConfig | None]:
         command = self.report.command(self._name)

@@ -61,7 +61,7 @@ _UNREACHABLE = ("member.unreachable", "endpoint.unreachable")
 _NOT_RUNNING = ("etcd.down", "etcd.restarts", "etcd.crash_loop", "etcd.failed", "pod.crash_loop")
 _CANNOT_START = (
     *(cause.name for cause in CAUSES if cause.severity == "critical" and not cause.applies_while_running),
-    *("log.image", "log.removed"),
+    *("host.address_lost", "log.image", "log.removed"),
     *("cert.missing", "data.damaged", "data.missing", "data.not_mounted", "host.port_taken", "recovery.fence"),
 )
 _MEMBER_DOWN = (
@@ -74,7 +74,8 @@ _MEMBER_DOWN = (
 EXPLANATIONS = (
     # One member
     Explanation(("disk.full", "disk.inodes"), Scope.MEMBER, ("log.disk_full",)),
-    Explanation(("host.port_taken",), Scope.MEMBER, ("log.address",)),
+    Explanation(("host.port_taken", "host.address_lost"), Scope.MEMBER, ("log.address",)),
+    Explanation(("host.address_lost",), Scope.MEMBER, ("host.port_closed",)),
     Explanation(_CANNOT_START, Scope.MEMBER, _NOT_RUNNING),
     Explanation(_MEMBER_DOWN, Scope.MEMBER, _UNREACHABLE, only_if=_has_no_diagnosis),
     Explanation(_NOT_RUNNING, Scope.MEMBER, ("apiserver.down",)),
@@ -135,9 +136,12 @@ OUTAGE_CODES = frozenset(
 """Codes that mean that etcd rejects writes. With `quorum.unknown`, an outage cannot be ruled out."""
 
 RESCUE_CODES = frozenset(
-    {"data.damaged", "data.missing", "data.older_than_snapshot", "statefulset.began_anew", "statefulset.claim_deleted"}
+    {
+        *("data.damaged", "data.missing", "data.older_than_snapshot", "data.left_behind", "data.copy_found"),
+        *("host.address_lost", "statefulset.began_anew", "statefulset.claim_deleted"),
+    }
 )
-"""Codes whose hints can save data that is about to disappear, but only if the user follows every step."""
+"""Codes whose hints can save data or end an outage, but only if the user sees every step."""
 
 ADVICE_CODES = frozenset(
     {

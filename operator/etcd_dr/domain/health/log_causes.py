@@ -74,6 +74,8 @@ class Cause(StrEnum):
     """The startup configuration has incorrect flags, files or addresses."""
     ADDRESS_CHANGED = "address-changed"
     """The member is registered with an address that its node no longer has."""
+    ADDRESS_LOST = "address-lost"
+    """etcd is configured to listen on an address that its node no longer has, so it cannot start."""
     FORCES_NEW_CLUSTER = "forces-new-cluster"
     """The member is configured with --force-new-cluster, which removes all other members."""
     FILES_GONE = "files-gone"

@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Mapping
 from typing import ClassVar
 
-from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
+from etcd_dr.domain.kubeadm.certificates import CERTIFICATES_DIRECTORY, KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
 from etcd_dr.domain.members.observation import CertificateRole
 from etcd_dr.domain.nodes.advice import RENEWAL_HINTS, PlatformAdvice, new_node_command
 from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
@@ -95,6 +95,24 @@ class StaticPodAdvice(KubeadmControlPlaneAdvice):
         if name := _ETCD_CERTIFICATE_NAMES.get(certificate.flag):
             return hint("Renew the certificate:", ShellCommand(node.command(f"kubeadm certs renew {name}")))
         return super().renew_file_hint(node, certificate)
+
+    def reissue_certificates_hint(self, node: NodeReport, address: str) -> str:
+        directory = f"{CERTIFICATES_DIRECTORY}/etcd"
+        if node.etcd is None or node.etcd.settings.get("peer-cert-file") != f"{directory}/peer.crt":
+            return super().reissue_certificates_hint(node, address)
+        # kubeadm skips a certificate that exists, and cannot issue one without the CA's key.
+        steps = (
+            f"cd {directory}",
+            "ls ca.key",
+            'mv -n server.crt server.key peer.crt peer.key "$(mktemp -d old-XXXXXX)"',
+            "kubeadm init phase certs etcd-server",
+            "kubeadm init phase certs etcd-peer",
+        )
+        return hint(
+            f"Reissue etcd's certificates for {address}, because `kubeadm certs renew` keeps the old address. kubeadm "
+            "uses the address of the default route, unless you add --config FILE:",
+            ShellCommand(node.command(" && ".join(steps))),
+        )
 
     def etcdctl(self, endpoint: str, *arguments: str) -> str:
         return self.etcdctl_on_any_member(shlex.join([f"--endpoints={endpoint}", *arguments]))

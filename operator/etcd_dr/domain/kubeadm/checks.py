@@ -80,7 +80,12 @@ _NEEDS_BY_TYPE: Mapping[type[PlanStep], Needs] = {
     MarkNode: SHELL,
     DeleteNodes: SHELL,
 }
-_COMPONENTS_BY_FINDING = {"log.flag_unknown": "etcd", "log.address": "etcd", "apiserver.flags": "kube-apiserver"}
+_COMPONENTS_BY_FINDING = {
+    "log.flag_unknown": "etcd",
+    "log.address": "etcd",
+    "host.address_lost": "etcd",
+    "apiserver.flags": "kube-apiserver",
+}
 """The findings about a component's flags, which no longer apply if its manifest is replaced."""
 
 

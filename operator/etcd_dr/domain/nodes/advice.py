@@ -95,6 +95,13 @@ class PlatformAdvice(PlatformInterface):
         """Return a hint for renewing a certificate file other than a CA."""
         return "Renew the certificate with the same CA and the same names, and save it to the same file."
 
+    def reissue_certificates_hint(self, node: NodeReport, address: str) -> str:
+        """Return a hint for making etcd's certificates valid for a node's new address."""
+        return (
+            f"Unless etcd's server and peer certificates are already valid for {address}, reissue them from the same "
+            "CA with that address among their names (SANs). Clients and peers reject the member otherwise."
+        )
+
     def etcdctl(self, endpoint: str, *arguments: str) -> str:
         return shlex.join(["etcdctl", f"--endpoints={endpoint}", *arguments])
 

@@ -8,6 +8,7 @@ from datetime import datetime
 
 from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.nodes.distributions import DistributionServer
+from etcd_dr.domain.nodes.leftover_data import RECOVERY_PATH_MARKER
 from etcd_dr.errors import NodeFault
 
 COPY_DELETED_DATABASE = (
@@ -20,7 +21,7 @@ Run this command before trying to take a snapshot. To send a snapshot, etcd reop
 file was deleted, the request fails or hangs on releases up to 3.5.16, and can crash etcd 3.4 (api/v3rpc/maintenance.go,
 Snapshot).
 """
-_RECOVERY_PATH_MARKER = ".etcd-dr-"
+LISTENER_FLAGS = ("listen-peer-urls", "listen-client-urls", "listen-client-http-urls", "listen-metrics-urls")
 _BOOLEAN_FLAGS = ("force-new-cluster",)
 """Boolean flags that must not consume the next argument as their value."""
 
@@ -89,6 +90,8 @@ class LaunchConfig:
     uncertainty: str = ""
     """The reason why etcd's actual settings may differ from this configuration, if any."""
     force_flag_file: str = ""
+    listener_files: tuple[str, ...] = field(default=(), compare=False)
+    """The files that contain a URL on which etcd listens."""
 
     def urls(self, flag: str) -> tuple[str, ...]:
         return tuple(url.strip() for url in self.settings.get(flag, "").split(",") if url.strip())
@@ -165,7 +168,7 @@ class DataState:
     is_unused: bool = False
     """Whether etcd exited before it stored any cluster data, as after an interrupted first start or a failed join."""
     created_at: datetime | None = None
-    """The creation time of the `member` directory, or None if unknown."""
+    """The creation time of the `member` directory or the WAL directory, whichever is later, or None if unknown."""
 
     @property
     def is_empty(self) -> bool:
@@ -184,12 +187,17 @@ class DataState:
         return self.has_wal and self.database_bytes is not None
 
     @property
+    def is_usable(self) -> bool:
+        """Whether the directory has a cluster's data, and no damage was detected."""
+        return self.is_complete and not self.damage and not self.is_unused
+
+    @property
     def moved_by_recoveries(self) -> tuple[str, ...]:
-        return tuple(path for path in self.set_aside if _RECOVERY_PATH_MARKER in path)
+        return tuple(path for path in self.set_aside if RECOVERY_PATH_MARKER in path)
 
     @property
     def moved_manually(self) -> tuple[str, ...]:
-        return tuple(path for path in self.set_aside if _RECOVERY_PATH_MARKER not in path)
+        return tuple(path for path in self.set_aside if RECOVERY_PATH_MARKER not in path)
 
     @property
     def is_lost_on_exit(self) -> bool:

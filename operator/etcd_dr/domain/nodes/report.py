@@ -18,6 +18,7 @@ from etcd_dr.domain.members.member_records import MemberRecords
 from etcd_dr.domain.members.observation import NOT_PROBED, ClockReading, ProbeResult
 from etcd_dr.domain.nodes.api_server_setup import ApiServerSetup
 from etcd_dr.domain.nodes.etcd import ConfigFileFault, DataState, LaunchConfig, MissingDisk
+from etcd_dr.domain.nodes.leftover_data import LeftoverSearch
 from etcd_dr.domain.nodes.misplaced_manifests import choose_manifest
 from etcd_dr.domain.stored_membership import StoredMembers, raft_members_in_log
 from etcd_dr.errors import Failure
@@ -157,6 +158,8 @@ class NodeReport:
     clock: ClockReading | None = None
     """The offset of the clock that the node uses for log timestamps."""
     addresses: frozenset[str] = frozenset()
+    checked_ip_versions: frozenset[int] = frozenset()
+    """The IP versions for which a program is known to be unable to listen on any address other than `addresses`."""
     has_swap: bool = False
     listening: frozenset[int] | None = None
     addresses_by_port: Mapping[int, Collection[str]] = field(default_factory=dict)
@@ -211,6 +214,7 @@ class NodeReport:
     blocking_mount_point: str = ""
     """A directory that a recovery needs to rename but cannot, because it is a mount point."""
     records: MemberRecords | None = None
+    leftover_search: LeftoverSearch = field(default_factory=LeftoverSearch)
 
     # Kubelet and static pods
     manifests: ProbeResult[tuple[PodManifest, ...]] = NOT_PROBED

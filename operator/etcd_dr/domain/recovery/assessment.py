@@ -24,6 +24,7 @@ from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, 
 from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.domain.nodes.expectations import ControlPlaneFacts
+from etcd_dr.domain.nodes.leftover_data import LeftoverSearch
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.record_samples import RecordSample
 from etcd_dr.domain.snapshots.catalog import Catalog
@@ -112,6 +113,7 @@ _CAUSE_LABELS = {
     Cause.FALSE_CORRUPT: "false CORRUPT alarm",
     Cause.MANIFEST_WRONG: "misconfigured",
     Cause.ADDRESS_CHANGED: "address changed",
+    Cause.ADDRESS_LOST: "address missing",
     Cause.FORCES_NEW_CLUSTER: "--force-new-cluster is set",
     Cause.FILES_GONE: "data files deleted",
     Cause.LEARNER_BEHIND: "catching up",
@@ -455,6 +457,15 @@ class Assessment:
         return self.quorum is QuorumStatus.HELD
 
     @property
+    def has_source(self) -> bool:
+        """Whether a member is known to have data from which a cluster can be built."""
+        return any(member.can_be_source for member in self.members)
+
+    @property
+    def node_reports(self) -> tuple[NodeReport, ...]:
+        return tuple(member.report for member in self.members if member.report is not None)
+
+    @property
     def data_warning(self) -> str:
         """A warning about missing or conflicting data, or an empty string.
 
@@ -608,6 +619,11 @@ class NodeInspection:
         damage = data.damage or (replay.damage if data.database_bytes is not None else "")
         state = replace(self.node_state, value=replace(report, data=replace(data, peek=peek, damage=damage)))
         return replace(self, node_state=state, replay=result, peek_before_replay=data.peek)
+
+    def with_leftovers(self, search: LeftoverSearch | None) -> NodeInspection:
+        if search is None or self.report is None:
+            return self
+        return replace(self, node_state=replace(self.node_state, value=replace(self.report, leftover_search=search)))
 
     @property
     def is_new_machine(self) -> bool:

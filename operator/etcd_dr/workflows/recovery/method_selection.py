@@ -15,7 +15,7 @@ from etcd_dr.domain.recovery.planning import method_choice as rules
 from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
 from etcd_dr.domain.recovery.planning.method_order import is_serving_without_data_loss, method_for_new_machines
 from etcd_dr.domain.recovery.planning.planner import build_no_method_error
-from etcd_dr.domain.recovery.planning.remaining_data import describe_remaining_data
+from etcd_dr.domain.recovery.planning.remaining_data import missing_source_error
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, NothingPossible, RecoveryLocked
 from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
 from etcd_dr.workflows.recovery.dialog import CANCELED_WITHOUT_CHANGES, RecoveryDialog, RestoreRequest
@@ -206,6 +206,8 @@ def _with_method(selection: Selection, method: Candidate) -> Selection:
 
 def _raise_if_restore_is_blocked(selection: Selection, request: RestoreRequest) -> None:
     overview = selection.overview
+    if not overview.restore.is_ready:
+        rules.raise_if_address_is_lost(overview.assessment)
     if not overview.restore.is_possible:
         rules.raise_if_only_source_is_blocked(overview.assessment, overview.candidates)
         _require_store(selection)
@@ -218,13 +220,7 @@ def _require_store(selection: Selection) -> None:
     try:
         selection.session.target.require_store()
     except ConfigError as error:
-        if not (advice := describe_remaining_data(selection.overview.assessment)):
-            raise
-        raise ConfigError(
-            "no member has complete data, and no store is configured",
-            subject=selection.overview.assessment.cluster,
-            next_step=hint(advice, "If the cluster has a store, use it instead.", error.next_step),
-        ) from error
+        raise missing_source_error(selection.overview.assessment, error) from error
 
 
 def _ask_among_all_methods(selection: Selection, dialog: RecoveryDialog) -> Candidate:

@@ -15,10 +15,15 @@ from datetime import datetime
 
 from etcd_dr.domain.cluster import Alarm, Member
 from etcd_dr.domain.findings import EvidenceValue, FindingCode, Severity
+from etcd_dr.domain.health.address_advice import (
+    RECOVER_AFTER_ADDRESS_CHANGE,
+    describe_lost_addresses,
+    lost_address_hint,
+)
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.platform import PlatformFindings
-from etcd_dr.domain.health.findings.rule import RuleMatch
+from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.health.log_causes import (
     CAUSES,
     LogCause,
@@ -28,6 +33,7 @@ from etcd_dr.domain.health.log_causes import (
 )
 from etcd_dr.domain.members.observation import to_remote_time
 from etcd_dr.domain.members.urls import url_host_port
+from etcd_dr.domain.nodes.lost_addresses import find_lost_addresses
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.hints import ShellCommand, fill_hint, hint
@@ -45,6 +51,33 @@ def describe_log_cause(cause: LogCause, lines: Sequence[str], next_step: str, *,
     return RuleMatch(
         summary or f"the etcd log shows that {cause.summary}", next_step, evidence=evidence, code=cause.name
     )
+
+
+@rule.host(
+    FindingCode(
+        "host.address_lost",
+        "critical",
+        "etcd logs `bind: cannot assign requested address` after the node's IP address has changed.",
+        "Give the node its old address, or change etcd's settings and certificates. See `etcd-dr docs "
+        "change-a-node-address`.",
+        "The IP addresses in etcd's --listen-* flags, compared with the node's addresses.",
+    )
+)
+def address_lost(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
+    lost = find_lost_addresses(node)
+    if node.is_running and has_served(node.log_tail):
+        # A socket outlives its address. Without such a socket, etcd runs in another network namespace.
+        bound = {address for addresses in node.addresses_by_port.values() for address in addresses}
+        lost = tuple(address for address in lost if address.configured in bound)
+    if lost:
+        yield RuleMatch(
+            describe_lost_addresses(lost),
+            hint(lost_address_hint(node, lost, observation.commands), RECOVER_AFTER_ADDRESS_CHANGE),
+            evidence={
+                "configured": comma_separated(address.configured for address in lost),
+                "current": comma_separated(lost[0].current)[:MAX_LINE_LENGTH] or None,
+            },
+        )
 
 
 @rule.host(*CAUSES)

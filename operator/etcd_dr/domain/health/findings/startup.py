@@ -1,4 +1,4 @@
-"""Rules for etcd's startup configuration, and for files left by a recovery."""
+"""Rules for etcd's startup configuration, and for the files that a recovery or a user has left on a node."""
 
 from __future__ import annotations
 
@@ -13,11 +13,19 @@ from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.faults import FAULTS, describe_fault
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
+from etcd_dr.domain.health.leftovers import (
+    compare_leftovers,
+    describe_incomplete_searches,
+    describe_missing_data,
+    describe_older_data,
+    format_offers,
+    list_leftovers,
+)
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.etcd import ConfigFileFault, LaunchConfig
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.text import format_count
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
 
 _RECOVERY_ID_PATTERN = re.compile(r"etcd-dr-(?:join-)?([A-Za-z0-9][A-Za-z0-9_-]*)")
 
@@ -66,7 +74,7 @@ def old_data_directories(_: HostsObservation, node: NodeReport) -> Iterator[Rule
     the last copy of the data.
     """
     data = node.data
-    if data is not None and data.is_complete and not data.damage and (directories := data.moved_by_recoveries):
+    if data is not None and data.is_usable and (directories := data.moved_by_recoveries):
         yield RuleMatch(
             f"earlier recoveries left {format_count(len(directories), 'old data directory', 'old data directories')} "
             "on this node",
@@ -77,6 +85,52 @@ def old_data_directories(_: HostsObservation, node: NodeReport) -> Iterator[Rule
             ),
             evidence={"directories": comma_separated(directories)},
         )
+
+
+@rule.hosts(
+    FindingCode(
+        "data.left_behind",
+        "critical",
+        "The cluster runs, but its data is gone after a data directory was renamed or deleted.",
+        "Restore the old data with `etcd-dr restore PATH`. See `etcd-dr docs find-old-data`.",
+        "Renamed data directories and backups on the nodes, compared with the database of a new cluster.",
+    ),
+    FindingCode(
+        "data.copy_found",
+        "warning, info",
+        "A node has a copy of etcd's data, and no member has usable data (warning). Or the copy predates a new "
+        "cluster, and is not known to belong to it (info).",
+        "If you need the data, restore it with `etcd-dr restore PATH`. See `etcd-dr docs find-old-data`.",
+        "Renamed data directories and backups in the usual locations on the nodes.",
+    ),
+)
+def leftover_data(observation: HostsObservation) -> Iterator[RuleMatch]:
+    nodes = observation.nodes
+    now = observation.taken_at
+    if not observation.has_quorum and not any(map(_may_have_member_data, nodes)):
+        offers = list_leftovers(nodes)
+        if offers:
+            yield RuleMatch(
+                "no inspected member has usable data, but the nodes have "
+                f"{format_count(len(offers), 'copy', 'copies')} of etcd's data",
+                hint(
+                    "Use a copy only if `etcd-dr restore` finds no newer data in the members' files or in a store.",
+                    format_offers(offers, now=now),
+                    describe_incomplete_searches(nodes),
+                ),
+                code="data.copy_found",
+            )
+        return
+    offers = compare_leftovers(nodes, member_count=max(len(observation.members), len(nodes)), now=now)
+    if problem := describe_missing_data(offers, now=now):
+        yield RuleMatch(problem_summary(problem), problem_advice(problem), code="data.left_behind")
+    elif note := describe_older_data(offers, now=now):
+        yield RuleMatch(problem_summary(note), problem_advice(note), code="data.copy_found", severity=Severity.INFO)
+
+
+def _may_have_member_data(node: NodeReport) -> bool:
+    data = node.data
+    return node.missing_disk is not None or (data is not None and (data.is_usable or data.has_deleted_open_files))
 
 
 @rule.host(*FAULTS[Cause.FORCES_NEW_CLUSTER].codes)

@@ -71,7 +71,7 @@ _CHANGE_DATA = CONTROL | without_findings("disk.inodes") | Needs(writes_data=Tru
 _START_ETCD = (
     CONTROL
     | with_programs("sha256sum")
-    | without_findings("host.port_taken", "log.flag_unknown", "log.address", "pod.moved")
+    | without_findings("host.port_taken", "host.address_lost", "log.flag_unknown", "log.address", "pod.moved")
     | with_certificates("cert-file", "trusted-ca-file", "peer-cert-file", "peer-trusted-ca-file", "kubelet.conf")
 )
 

@@ -10,6 +10,7 @@ from datetime import datetime
 from etcd_dr.domain.clock_skew import CHECK_CLOCKS_HINT, describe_future_time, is_in_future
 from etcd_dr.domain.cluster import format_etcd_id, parse_etcd_id, quorum_size
 from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.health.leftovers import describe_older_data, format_offers, list_leftovers
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.health.membership import membership_advice
 from etcd_dr.domain.members.cluster_view import ClusterView, alarm_kinds, is_leaderless, rejects_client
@@ -38,8 +39,8 @@ from etcd_dr.domain.recovery.inspection.quorum_status import assess_quorum
 from etcd_dr.domain.recovery.inspection.regressions import (
     describe_hidden_data,
     find_history_conflict,
-    find_moved_data_regression,
-    find_revision_regression,
+    find_regression,
+    find_replaced_leftovers,
     highest_committed_revision,
     highest_recorded_revision,
 )
@@ -149,7 +150,7 @@ def assess(inputs: AssessmentInput) -> Assessment:
 
     if assessment.store_ownership.is_main_store_wrong:  # Comparing the members with that store would be misleading.
         return replace(assessment, data_conflict=assessment.store_ownership.problem)
-    regression = find_revision_regression(inputs, assessment) or find_moved_data_regression(assessment)
+    regression = find_regression(inputs, assessment)
     if regression:
         data_problem = regression.reason
     else:
@@ -161,9 +162,25 @@ def assess(inputs: AssessmentInput) -> Assessment:
     return replace(
         assessment,
         regression=regression,
+        notes=(*assessment.notes, *(() if regression else _leftover_notes(inputs, assessment))),
         data_conflict=inputs.comparison.conflict or cluster.divergence.conflict or data_problem,
         committed_revision=highest_committed_revision(inputs, assessment),
     )
+
+
+def _leftover_notes(inputs: AssessmentInput, assessment: Assessment) -> Iterator[str]:
+    """Offer the leftover data that may be better than the members' data or the store's.
+
+    Without either, the error lists the leftover data instead (see `planning/remaining_data.py`).
+    """
+    if older := describe_older_data(find_replaced_leftovers(assessment), now=inputs.at):
+        yield older
+    if assessment.quorum is QuorumStatus.LOST_FOR_GOOD and not assessment.has_source and inputs.snapshots:
+        stored_at = max(snapshot.taken_at for snapshot in inputs.snapshots)
+        offers = list_leftovers(assessment.node_reports)
+        if newer := [o for o in offers if o.data.written_at > stored_at and not o.data.is_from_recovery]:
+            listing = format_offers(newer, now=inputs.at)
+            yield hint("the nodes have etcd data that was written after the newest snapshot in the store", listing)
 
 
 def _members_to_compare(

@@ -13,7 +13,7 @@ from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.cluster_view import ClusterView, status_of
 from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation
-from etcd_dr.domain.members.urls import same_host_port
+from etcd_dr.domain.members.urls import same_host_port, url_host_port
 from etcd_dr.domain.recovery.assessment import (
     AssessmentInput,
     MemberAssessment,
@@ -257,7 +257,10 @@ def _build_row(
     failed_endpoints = tuple(
         {e.endpoint: e for e in (*listed_failures, *_matching_endpoints(view.unreachable, client_urls))}.values()
     )
-    queried = observation or foreign or next(iter(failed_endpoints), None)
+    # After a change of address, the member will start at its configured URLs instead of the listed ones.
+    outdated = set(map(url_host_port, listed_urls)) - set(map(url_host_port, configured_urls or listed_urls))
+    likeliest = min(failed_endpoints, key=lambda failed: url_host_port(failed.endpoint) in outdated, default=None)
+    queried = observation or foreign or likeliest
     name = (
         (member.name if member else "")
         or (launch.member_name if launch else "")

@@ -19,6 +19,7 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 
 from etcd_dr.domain.cluster import INITIAL_REVISION, MemberStatus, format_etcd_id, parse_etcd_id
+from etcd_dr.domain.health.address_advice import describe_lost_addresses
 from etcd_dr.domain.health.faults import FaultEvidence, fault_evidence, has_only_wal, is_disk_full, stale_peer_urls
 from etcd_dr.domain.health.log_causes import (
     Cause,
@@ -34,6 +35,7 @@ from etcd_dr.domain.health.log_times import lines_since
 from etcd_dr.domain.members.cluster_view import ClusterView, is_leaderless, listed_alarms, rejects_client
 from etcd_dr.domain.members.observation import EndpointObservation, to_remote_time
 from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.nodes.lost_addresses import find_lost_addresses
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.assessment import (
     AssessmentInput,
@@ -457,9 +459,12 @@ class _MemberEvaluator:
     def _find_failure_cause(self, state: NodeReport, findings: Sequence[LogFinding]) -> FaultEvidence | None:
         """Return the reason why a member with intact data is down, or None if it is unknown.
 
-        A cause found in the etcd log takes precedence over a cause inferred from the state of the node. A failed
-        startup is reported even if the error is not recognized, because the next startup would fail in the same way.
+        A missing address is certain to prevent the next startup. Otherwise, a cause found in the etcd log takes
+        precedence over a cause inferred from the state of the node. A failed startup is reported even if the error is
+        not recognized, because the next startup would fail in the same way.
         """
+        if lost := find_lost_addresses(state):
+            return FaultEvidence(f"{state.name}: {describe_lost_addresses(lost)}", Cause.ADDRESS_LOST)
         if (finding := find_cause(findings)) is not None:
             return FaultEvidence(_format_log_finding(finding), finding.cause)
         if line := last_startup_error(state.log_tail):

@@ -17,7 +17,7 @@ Hidden data (in a renamed directory):
   acknowledged writes. etcd-dr explains both cases and changes nothing.
 - Data moved aside by a recovery is obsolete, and is ignored, if the cluster has run since.
 - Hidden data is ignored if the cluster has quorum or can regain it, because the other members have all the data. The
-  exception is a cluster with no writes, which may have been re-bootstrapped from an empty directory.
+  exception is a cluster that was bootstrapped again without that data (`domain/health/leftovers.py`).
 """
 
 from __future__ import annotations
@@ -32,9 +32,17 @@ from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
 from etcd_dr.domain.cluster import INITIAL_REVISION, format_etcd_id, quorum_size
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.external_backups.ledger import group_backups_by_cluster
+from etcd_dr.domain.health.leftovers import (
+    LeftoverOffer,
+    compare_leftovers,
+    describe_missing_data,
+    format_offers,
+    missing_leftovers,
+)
 from etcd_dr.domain.members.cluster_view import ClusterView, status_of
 from etcd_dr.domain.members.quorum import evaluate_quorum
 from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.nodes.leftover_data import DatabaseOutline
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     AssessmentInput,
@@ -50,13 +58,52 @@ from etcd_dr.domain.snapshots.live_loss import is_from_reset_cluster
 from etcd_dr.domain.snapshots.revision_bump import highest_logged, revision_of, written_range
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.timestamps import format_rfc3339
-from etcd_dr.hints import ShellCommand, combine_problems, hint
+from etcd_dr.hints import ShellCommand, combine_problems, hint, problem_advice, problem_summary
 
 # Does not match the suffix "-abandoned", which marks new data from an aborted recovery rather than old data.
 _ASIDE_SUFFIX_PATTERN = re.compile(r"\.etcd-dr-((\d{8}T\d{6}Z)-\w+)$")
 
 
-def find_revision_regression(evidence: AssessmentInput, assessment: Assessment) -> RevisionRegression | None:
+def find_regression(evidence: AssessmentInput, assessment: Assessment) -> RevisionRegression | None:
+    """Return evidence of data loss from the store, the members or the nodes' leftover data, in that order."""
+    offers = find_replaced_leftovers(assessment)
+    regression = _find_revision_regression(evidence, assessment)
+    if regression is None:
+        return _find_leftover_regression(assessment, offers) or _find_moved_data_regression(assessment)
+    if not offers:
+        return regression
+    listing = format_offers(offers, now=assessment.assessed_at, replaces_cluster=True)
+    advice = hint(regression.advice, "The nodes also have data from before this cluster started.", listing)
+    return replace(regression, advice=advice)
+
+
+def find_replaced_leftovers(assessment: Assessment) -> list[LeftoverOffer]:
+    """Return the leftover data that a cluster with quorum, or one that can regain it, may have replaced."""
+    members = [member for member in _available_members(assessment) if member.revision is not None]
+    if assessment.quorum not in (QuorumStatus.HELD, QuorumStatus.MAY_RETURN) or not members:
+        return []
+    newest = _newest(members)
+    return compare_leftovers(
+        assessment.node_reports,
+        member_count=len(assessment.voters),
+        now=assessment.assessed_at,
+        reported=DatabaseOutline(newest.revision or INITIAL_REVISION, newest.applied_index),
+    )
+
+
+def _find_leftover_regression(assessment: Assessment, offers: Sequence[LeftoverOffer]) -> RevisionRegression | None:
+    problem = describe_missing_data(offers, now=assessment.assessed_at)
+    if not problem:
+        return None
+    return RevisionRegression(
+        problem_summary(problem),
+        advice=problem_advice(problem),
+        loss_description=f"all data in {', '.join(offer.label for offer in missing_leftovers(offers))}",
+        new_revisions=_written_since_start(_newest(_available_members(assessment))),
+    )
+
+
+def _find_revision_regression(evidence: AssessmentInput, assessment: Assessment) -> RevisionRegression | None:
     """Return evidence that the cluster has lost data, or None if no loss is detected.
 
     The check applies only to a cluster that has quorum or would regain it after its members are started.
@@ -377,7 +424,8 @@ def _describe_history_conflict(member: MemberAssessment, snapshot: Snapshot, sto
     )
 
 
-def find_moved_data_regression(assessment: Assessment) -> RevisionRegression | None:
+def _find_moved_data_regression(assessment: Assessment) -> RevisionRegression | None:
+    """Detect moved data next to an empty cluster if it cannot be offered for a restore, as in a pod's volume."""
     if assessment.quorum not in (QuorumStatus.HELD, QuorumStatus.MAY_RETURN):
         return None
     revisions = [m.revision for m in assessment.members if m.verdict.may_vote_again and m.revision is not None]

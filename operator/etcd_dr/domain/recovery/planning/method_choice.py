@@ -29,6 +29,7 @@ from etcd_dr.domain.recovery.planning.method_order import is_serving_without_dat
 from etcd_dr.domain.recovery.planning.old_members import describe_unstoppable_members
 from etcd_dr.domain.recovery.planning.planner import build_no_method_error
 from etcd_dr.domain.recovery.planning.source_choice import replay_problem
+from etcd_dr.domain.recovery.planning.start_and_repair import describe_unbindable_members
 from etcd_dr.domain.snapshots.selection import AtTime, Selector, parse_selector, parse_time_selector
 from etcd_dr.errors import NodeUnreachable, NothingPossible
 from etcd_dr.hints import ShellCommand, format_flags, hint, problem_advice, problem_summary
@@ -125,6 +126,11 @@ def raise_if_no_recovery_is_needed(
     recommended = recommended_candidate(candidates)
     if recommended is not None and recommended.method is RecoveryMethod.NOTHING and not options.allow_data_loss:
         raise _has_quorum_error(assessment, "the cluster has quorum and needs no recovery", command)
+
+
+def raise_if_address_is_lost(assessment: Assessment) -> None:
+    if problem := describe_unbindable_members(assessment):
+        raise NothingPossible(problem_summary(problem), subject=assessment.cluster, next_step=problem_advice(problem))
 
 
 def raise_if_only_source_is_blocked(assessment: Assessment, candidates: Sequence[Candidate]) -> None:

@@ -51,6 +51,7 @@ from etcd_dr.domain.recovery.planning.replacement import (
 )
 from etcd_dr.domain.recovery.planning.situation import RecoverySituation
 from etcd_dr.domain.recovery.planning.source_choice import replay_problem, snapshot_source, survivor_source
+from etcd_dr.domain.recovery.planning.start_and_repair import describe_unbindable_members
 from etcd_dr.domain.recovery.planning.v2_plan import v2_differences, with_v2_loss
 from etcd_dr.domain.recovery.steps import (
     FenceWriters,
@@ -278,6 +279,7 @@ def build_no_method_error(
         method_hints = list(obstacles)
     lacks_snapshot = any(c.method is RecoveryMethod.RESTORE and not c.target for c in candidates)
     manual_steps = dict.fromkeys(step for c in candidates for step in c.manual_steps)
+    remaining = describe_remaining_data(assessment) if lacks_snapshot and not assessment.store_ownership.problem else ""
     next_step = hint(
         *assessment.urgent_actions,
         problem_advice(problem),
@@ -285,7 +287,7 @@ def build_no_method_error(
         ShellCommand(f"etcd-dr recover assess --cluster {assessment.cluster}"),
         *method_hints,
         *(f"Manual step: {step}" for step in manual_steps),
-        describe_remaining_data(assessment) if lacks_snapshot and not assessment.store_ownership.problem else "",
+        "" if remaining in problem else remaining,
     )
     error = NothingPossible(problem_summary(problem), subject=assessment.cluster, next_step=next_step)
     error.methods = [
@@ -328,6 +330,8 @@ def _explain_no_recommendation(assessment: Assessment, candidates: Sequence[Cand
     choices = [c.because[0] for c in candidates if c.ambiguity is not None and c.because]
     if assessment.access_problem or assessment.data_conflict or (choices and not assessment.has_quorum):
         return assessment.access_problem or combine_problems([assessment.data_conflict, *choices])
+    if problem := describe_unbindable_members(assessment):
+        return problem
     if failure := next((c.earlier_failure for c in candidates if c.earlier_failure), ""):
         return hint(failure, "If you have fixed the cause, select that method explicitly.")
     if assessment.quorum is QuorumStatus.CANNOT_TELL:
@@ -377,7 +381,9 @@ def build_plan(
     UsageError if the cluster does not need recovery.
     """
     assessment = situation.assessment
-    is_store_available = situation.catalog.value is not None
+    catalog = situation.catalog.value
+    has_only_backup = catalog is not None and catalog.is_temporary
+    is_store_available = catalog is not None and not has_only_backup
     if not candidate.is_possible:
         raise NothingPossible(
             f"the {candidate.method} method cannot be used: {problem_summary(candidate.obstacle)}",
@@ -405,7 +411,7 @@ def build_plan(
 
     has_external_backups = any(s.summary.external_file is not None for s in situation.snapshots)
     is_store_foreign = assessment.store_ownership.is_foreign
-    can_save = not has_external_backups and not is_store_foreign
+    can_save = not (has_external_backups or is_store_foreign or has_only_backup)
     rules = PlanningRules.for_platform(assessment.platform)
     steps = rules.step_list(assessment, takes_snapshots=can_save and (new_cluster is not None or is_store_available))
     if assessment.server is not None and requires_node_changes(candidate):

@@ -4,44 +4,86 @@ from __future__ import annotations
 
 import shlex
 
+from etcd_dr.domain.health.leftovers import describe_incomplete_searches, format_offers, list_leftovers
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.domain.recovery.inspection.regressions import find_replaced_leftovers
+from etcd_dr.errors import ConfigError
+from etcd_dr.hints import ShellCommand, hint, problem_summary
 
 _UNKNOWN_MEMBERS = (
     "The member list is unreadable, so the cluster may have other members that are still working. If it does, run this "
     "command on one of their nodes, or specify every node with --ssh-node ADDRESS."
 )
-_BACKUP_LOCATIONS = (
-    "Look for a backup. Common locations are the target of a cron job or CronJob, /var/backups (Kubespray), "
-    "/etc/kubernetes/tmp (kubeadm upgrades), /var/lib/rancher/*/server/db/snapshots (k3s and RKE2), "
-    "/opt/rke/etcd-snapshots (RKE), and snapshots of the disk or virtual machine."
+_OTHER_LOCATIONS = (
+    "Look for a backup in the target of a cron job or CronJob, in /var/backups on the other machines, and in snapshots "
+    "of the disk or virtual machine."
+)
+_RESTORE_A_PATH = hint(
+    "To restore a snapshot file, a copy of a data directory or a directory of backups, run:",
+    ShellCommand("etcd-dr restore PATH"),
 )
 
 
 def describe_remaining_data(assessment: Assessment) -> str:
-    """Return advice for a cluster whose members have no complete data, or an empty string for any other cluster."""
-    has_source = any(member.can_be_source for member in assessment.members)
-    if assessment.quorum is not QuorumStatus.LOST_FOR_GOOD or has_source or assessment.data_conflict:
+    """Return advice for a cluster that has lost its data and has no snapshot, or an empty string for any other."""
+    if assessment.regression is not None and (offers := find_replaced_leftovers(assessment)):
+        return format_offers(offers, now=assessment.assessed_at, replaces_cluster=True)
+    if not _has_lost_all_data(assessment):
         return ""
     damaged = [m for m in assessment.members if m.verdict is MemberVerdict.DAMAGED and m.has_data]
+    wiped = [m for m in assessment.members if m.verdict is MemberVerdict.WIPED and m.data is not None]
     has_wal = any(m.readable_wal is not None and m.readable_wal.last_index for m in damaged)
     return hint(
         "" if any(member.member is not None for member in assessment.members) else _UNKNOWN_MEMBERS,
-        *map(_describe_damage, damaged),
+        *map(_describe_damage, (*damaged, *wiped)),
         _reading_advice(damaged[0]) if damaged else "",
-        _BACKUP_LOCATIONS,
+        _describe_leftovers(assessment),
         "If the WAL contains a backup's last write, the recovery adds the later writes." if has_wal else "",
-        "To use a backup file, import it and start again:",
-        ShellCommand("mkdir DIRECTORY"),
-        ShellCommand("etcd-dr snapshot import FILE --store DIRECTORY --no-encryption"),
-        ShellCommand("etcd-dr restore --store DIRECTORY"),
     )
+
+
+def missing_source_error(assessment: Assessment, store_error: ConfigError) -> ConfigError:
+    """Return the error for a restore without a store, which states what is damaged and what could be restored."""
+    advice = describe_remaining_data(assessment)
+    if _has_lost_all_data(assessment):
+        problem = "no member has complete data"
+    elif assessment.regression is not None:
+        problem = assessment.regression.finding
+    elif assessment.has_quorum:
+        problem = "the cluster has quorum, no backup was specified"
+        advice = _RESTORE_A_PATH
+    else:
+        problem = "the cluster cannot be recovered from the members that were inspected"
+        faulty = [member for member in assessment.members if not member.verdict.is_reachable and member.evidence]
+        advice = hint(*map(_describe_damage, faulty), *assessment.diagnostic_steps, _describe_leftovers(assessment))
+    return ConfigError(
+        f"{problem}, and {store_error.message}",
+        subject=assessment.cluster,
+        next_step=hint(advice or _RESTORE_A_PATH, "If the cluster has a store, you can use it.", store_error.next_step),
+    )
+
+
+def _has_lost_all_data(assessment: Assessment) -> bool:
+    return assessment.quorum is QuorumStatus.LOST_FOR_GOOD and not assessment.has_source
+
+
+def _describe_leftovers(assessment: Assessment) -> str:
+    """Offer the data that was found on the nodes, or else say where to look."""
+    reports = assessment.node_reports
+    incomplete = describe_incomplete_searches(reports)
+    if offers := list_leftovers(reports):
+        listing = format_offers(offers, now=assessment.assessed_at)
+        return hint("The nodes have other etcd data, which may be out of date.", listing, incomplete)
+    searched = ", ".join(report.name for report in reports if report.leftover_search.is_complete)
+    result = f"No other etcd data was found in the usual locations on {searched}." if searched else ""
+    return hint(result, incomplete, _OTHER_LOCATIONS, _RESTORE_A_PATH)
 
 
 def _describe_damage(member: MemberAssessment) -> str:
     replay = member.replay
     if replay is None or replay.status is not None:
-        return f"On {member.name}, {member.evidence[-1].removeprefix(f'{member.node}: ')}."
+        evidence = problem_summary(member.evidence[-1]).removeprefix(f"{member.node}: ")
+        return f"On {member.name}, {evidence}."
     return hint(f"On {member.name}, {replay.damage}.", f"The WAL cannot replace it, because {replay.obstacle}.")
 
 

@@ -328,6 +328,8 @@ def _node_obstacle(assessment: Assessment, member: MemberAssessment) -> str:
         )
     if member.is_blank and not find_donor(assessment):
         return "a blank machine needs the files of a healthy control-plane node, but no such node is accessible"
+    if member.cause is Cause.ADDRESS_LOST:
+        return f"etcd on {member.node} cannot listen on its configured address"
     if launch.problem:
         return f"cannot configure etcd on {member.node} to join the cluster: {launch.problem}"
     unknown = [m.name for m in assessment.members if m.id is not None and m.name != member.name and not m.peer_urls]

@@ -10,6 +10,8 @@
 - Unstarted members join last, one at a time, because concurrent joins deadlock.
 - If a member's address changes, it can still reach its peers, but they cannot reach it. Updating the member list
   requires quorum, so a new cluster is needed if all addresses have changed (`domain/recovery/assessment.py`).
+- If etcd's settings have an address that the node has lost, the user corrects them before any plan is made, because
+  a plan would wait for the member at its old address.
 - Learners are replaced instead of updated. In etcd 3.6 and earlier, `member update` lists a learner as a voter without
   promoting it in Raft (`domain/health/membership.py`).
 - Once the members are running, the plan takes a snapshot.
@@ -20,9 +22,15 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 
 from etcd_dr.domain.cluster import format_etcd_id, quorum_size
+from etcd_dr.domain.health.address_advice import (
+    RECOVER_AFTER_ADDRESS_CHANGE,
+    describe_lost_addresses,
+    lost_address_hint,
+)
 from etcd_dr.domain.health.faults import FAULTS, has_only_wal
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.advice import load_advice
+from etcd_dr.domain.nodes.lost_addresses import find_lost_addresses
 from etcd_dr.domain.nodes.probes import cautious_defragmentation_seconds
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus, cause_label
@@ -188,7 +196,7 @@ def startable_members(assessment: Assessment, *, fixed_cause: Cause = Cause.NONE
             return member.launch is not None and not member.launch.problem and member.cause in (Cause.NONE, fixed_cause)
         requires_repair = _requires_manual_fix(member.cause) or (has_quorum and member.cause is Cause.ADDRESS_CHANGED)
         is_unblocked = member.cause is fixed_cause if requires_repair else member.launch is not None
-        return member.verdict is MemberVerdict.DOWN and is_unblocked
+        return member.verdict is MemberVerdict.DOWN and is_unblocked and member.cause is not Cause.ADDRESS_LOST
 
     survivors = assessment.regression.survivors if assessment.regression is not None else ()
     return [
@@ -297,6 +305,7 @@ def repair_candidates(assessment: Assessment, rates: RestoreRates) -> Iterator[C
         *alarm_repairs(assessment, rates),
         *_address_repairs(assessment, rates),
         *_manual_repairs(assessment),
+        *_lost_address_repairs(assessment),
     ]
     yield from candidates or [
         Candidate(
@@ -385,6 +394,29 @@ def _address_repairs(assessment: Assessment, rates: RestoreRates) -> Iterator[Ca
             loss=NO_LOSS,
             expected_seconds=rates.election_seconds,
         )
+
+
+def _lost_address_repairs(assessment: Assessment) -> Iterator[Candidate]:
+    if problem := describe_unbindable_members(assessment):
+        yield Candidate(
+            method=RecoveryMethod.REPAIR,
+            target=Cause.ADDRESS_LOST.value,
+            summary="correct the addresses on which etcd listens",
+            obstacle=problem,
+            loss=NO_LOSS,
+        )
+
+
+def describe_unbindable_members(assessment: Assessment) -> str:
+    """Return the problem and its remedy if a member with data cannot bind its address, or else an empty string."""
+    platform = load_advice(assessment.platform)
+    problems = []
+    for member in assessment.members:
+        if member.cause is Cause.ADDRESS_LOST and member.report is not None:
+            lost = find_lost_addresses(member.report)
+            summary = f"on {member.node}, {describe_lost_addresses(lost)}"
+            problems.append(hint(summary, lost_address_hint(member.report, lost, platform)))
+    return hint(combine_problems(problems), RECOVER_AFTER_ADDRESS_CHANGE) if problems else ""
 
 
 def _manual_repairs(assessment: Assessment) -> Iterator[Candidate]:

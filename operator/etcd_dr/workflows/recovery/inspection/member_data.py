@@ -11,10 +11,12 @@ from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
-from etcd_dr.concurrency import run_all
+from etcd_dr.concurrency import run_all, start_call
 from etcd_dr.domain.members.observation import NOT_PROBED, ProbeResult
 from etcd_dr.domain.members.v2_keys import top_level_paths
+from etcd_dr.domain.nodes.leftover_data import LeftoverSearch
 from etcd_dr.domain.nodes.removed_settings import serves_v2
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     AssessmentInput,
@@ -25,7 +27,7 @@ from etcd_dr.domain.recovery.inspection.shared_history import plan_record_reads
 from etcd_dr.domain.recovery.record_samples import RecordSample, missing_revisions
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.errors import ConfigError, Failure, NodeError
-from etcd_dr.ports.control_plane import ComparableNode, InspectableControlPlane
+from etcd_dr.ports.control_plane import ComparableNode, InspectableControlPlane, SearchableNode
 
 ReadRecords = Callable[[Collection[int]], RecordSample]
 _NodeT = TypeVar("_NodeT")
@@ -33,12 +35,14 @@ _ArgumentT = TypeVar("_ArgumentT")
 _ResultT = TypeVar("_ResultT")
 
 _READ_TIMEOUT_SECONDS = 60.0
+_SEARCH_TIMEOUT_SECONDS = 10.0
 
 
 def read_member_data(
     control_plane: InspectableControlPlane, inputs: AssessmentInput, assessment: Assessment
 ) -> tuple[NodeInspection, ...]:
-    """Return the node inspections, with the record samples, WAL positions and v2 keys that the assessment needs."""
+    """Return the node inspections, with the record samples, WAL positions, v2 keys and leftover data."""
+    pending_searches = start_call(_search_leftovers, control_plane, inputs, assessment)
     inspected = {inspection.node for inspection in inputs.inspections if inspection.data is not None}
     nodes = {
         node.name: node for node in control_plane.nodes if node.name in inspected and isinstance(node, ComparableNode)
@@ -50,15 +54,31 @@ def read_member_data(
     )
     positions = _read_wal_positions(nodes, assessment)
     v2_paths = _read_v2_paths(nodes, assessment)
+    searches = pending_searches.result()
     return tuple(
         replace(
-            inspection,
+            inspection.with_leftovers(searches.get(inspection.node)),
             records=samples.get(inspection.node, {}),
             wal=positions.get(inspection.node),
             v2_paths=v2_paths.get(inspection.node, NOT_PROBED),
         )
         for inspection in inputs.inspections
     )
+
+
+def _search_leftovers(
+    control_plane: InspectableControlPlane, inputs: AssessmentInput, assessment: Assessment
+) -> dict[str, LeftoverSearch]:
+    if inputs.is_for_existing_plan:  # The user has already chosen the source.
+        return {}
+    needs_source = not assessment.has_source and not inputs.snapshots
+
+    def search(node: SearchableNode, report: NodeReport) -> LeftoverSearch:
+        return node.search_leftovers(report, needs_source=needs_source, deadline=_SEARCH_TIMEOUT_SECONDS)
+
+    nodes = {node.name: node for node in control_plane.nodes if isinstance(node, SearchableNode)}
+    reports = {member.node: member.report for member in assessment.members if member.report is not None}
+    return _read_concurrently(nodes, reports, search)
 
 
 def read_samples(
