@@ -47,7 +47,6 @@ def test_one_command_restores_an_etcdctl_file_on_three_nodes(make_site: Callable
     assert site.cluster.get_json("configmap", "kept")["data"] == {"word": "before"}
     site.cluster.wait_until_pods_run()
     assert file.read_bytes() == content
-    print(result.output)
 
 
 @pytest.mark.suite("reprovision")
@@ -71,7 +70,6 @@ def test_blank_machine_gets_the_keys_from_the_archive(
 
     result = root.run_in_terminal(f"etcd-dr restore backup.tar.gz {flags}")
 
-    print(result.output)
     assert result.status == 0, result.output
     site.assert_has_old_data()
     for uses_token in (False, True):
