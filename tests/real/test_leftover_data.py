@@ -55,6 +55,17 @@ def test_writes_to_an_empty_cluster_do_not_hide_the_renamed_directory(driver: Re
     assert "data.left_behind" in doctor_codes(driver)
 
 
+def test_offered_directory_is_restored_and_the_alarm_ends(driver: RecoveryDriver) -> None:
+    renamed = rename_member(driver)
+    start_and_write(driver, 20)
+
+    result = driver.cli("restore", renamed, "--allow-data-loss", "--yes")
+
+    assert result.status == 0, result.err
+    assert driver.count_lost_keys() == 0
+    assert doctor_codes(driver).isdisjoint({"data.left_behind", "data.copy_found"})
+
+
 def test_renamed_directory_is_offered_if_no_member_has_data(driver: RecoveryDriver) -> None:
     renamed = rename_member(driver)
 

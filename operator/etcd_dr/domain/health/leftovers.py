@@ -28,7 +28,6 @@ from etcd_dr.hints import ShellCommand, hint
 
 _MAX_LISTED = 6
 _KUBERNETES_PREFIX = b"/registry/"
-_MISSING_DATA_CAUSE = "The cluster was probably bootstrapped again on empty directories. Do not delete the old data."
 
 
 class LeftoverRelation(Enum):
@@ -137,7 +136,7 @@ def missing_leftovers(offers: Sequence[LeftoverOffer]) -> list[LeftoverOffer]:
     return [offer for offer in offers if offer.relation is LeftoverRelation.MISSING]
 
 
-def describe_missing_data(offers: Sequence[LeftoverOffer], *, now: datetime) -> str:
+def describe_missing_data(offers: Sequence[LeftoverOffer]) -> str:
     """Return a problem description if any of the offers is missing from the cluster, or else an empty string."""
     missing = missing_leftovers(offers)
     if not missing:
@@ -145,8 +144,7 @@ def describe_missing_data(offers: Sequence[LeftoverOffer], *, now: datetime) -> 
     more = f" (and in {format_count(len(missing) - 1, 'more location')})" if len(missing) > 1 else ""
     return hint(
         f"the cluster has started without the data in {missing[0].label}{more}",
-        _MISSING_DATA_CAUSE,
-        format_offers(offers, now=now, replaces_cluster=True),
+        "The cluster was probably bootstrapped again on empty directories. Do not delete the old data.",
         "If you emptied the cluster on purpose, move the old data off the nodes to clear this warning.",
     )
 

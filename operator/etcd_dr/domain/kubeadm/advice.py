@@ -100,17 +100,18 @@ class StaticPodAdvice(KubeadmControlPlaneAdvice):
         directory = f"{CERTIFICATES_DIRECTORY}/etcd"
         if node.etcd is None or node.etcd.settings.get("peer-cert-file") != f"{directory}/peer.crt":
             return super().reissue_certificates_hint(node, address)
-        # kubeadm skips a certificate that exists, and cannot issue one without the CA's key.
+        # kubeadm skips a certificate that exists, and cannot issue one without the CA's key. Unless it is given a
+        # version, it looks one up on the internet.
         steps = (
             f"cd {directory}",
             "ls ca.key",
             'mv -n server.crt server.key peer.crt peer.key "$(mktemp -d old-XXXXXX)"',
-            "kubeadm init phase certs etcd-server",
-            "kubeadm init phase certs etcd-peer",
+            'kubeadm init phase certs etcd-server --kubernetes-version "$(kubeadm version -o short)"',
+            'kubeadm init phase certs etcd-peer --kubernetes-version "$(kubeadm version -o short)"',
         )
         return hint(
             f"Reissue etcd's certificates for {address}, because `kubeadm certs renew` keeps the old address. kubeadm "
-            "uses the address of the default route, unless you add --config FILE:",
+            "uses the address of the default route:",
             ShellCommand(node.command(" && ".join(steps))),
         )
 

@@ -315,6 +315,7 @@ class RevisionRegression:
 
     `new_revisions` is an upper bound on the revisions written since the loss. `survivors` lists the members that have data
     that the `emptied_members` lack. Both are empty unless comparing the members revealed a regression.
+    `leftover_offer` has the commands that restore the missing data from the nodes, if no store has it.
     """
 
     finding: str
@@ -324,6 +325,7 @@ class RevisionRegression:
     command: str = ""
     survivors: tuple[str, ...] = ()
     emptied_members: tuple[str, ...] = ()
+    leftover_offer: str = ""
 
     @property
     def reason(self) -> str:
@@ -331,7 +333,9 @@ class RevisionRegression:
 
     @property
     def restore_hint(self) -> str:
-        return hint("To restore the data from the store, run:", ShellCommand(self.command)) if self.command else ""
+        if not self.command:
+            return self.leftover_offer
+        return hint("To restore the data from the store, run:", ShellCommand(self.command))
 
 
 @dataclass(frozen=True, slots=True)

@@ -122,8 +122,9 @@ def leftover_data(observation: HostsObservation) -> Iterator[RuleMatch]:
             )
         return
     offers = compare_leftovers(nodes, member_count=max(len(observation.members), len(nodes)), now=now)
-    if problem := describe_missing_data(offers, now=now):
-        yield RuleMatch(problem_summary(problem), problem_advice(problem), code="data.left_behind")
+    if problem := describe_missing_data(offers):
+        next_step = hint(problem_advice(problem), format_offers(offers, now=now, replaces_cluster=True))
+        yield RuleMatch(problem_summary(problem), next_step, code="data.left_behind")
     elif note := describe_older_data(offers, now=now):
         yield RuleMatch(problem_summary(note), problem_advice(note), code="data.copy_found", severity=Severity.INFO)
 

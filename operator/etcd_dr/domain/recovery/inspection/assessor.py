@@ -175,8 +175,9 @@ def _leftover_notes(inputs: AssessmentInput, assessment: Assessment) -> Iterator
     """
     if older := describe_older_data(find_replaced_leftovers(assessment), now=inputs.at):
         yield older
-    if assessment.quorum is QuorumStatus.LOST_FOR_GOOD and not assessment.has_source and inputs.snapshots:
-        stored_at = max(snapshot.taken_at for snapshot in inputs.snapshots)
+    # An imported snapshot may be one of the leftover files.
+    stored_at = max((s.taken_at for s in inputs.snapshots if not s.summary.is_imported), default=None)
+    if assessment.quorum is QuorumStatus.LOST_FOR_GOOD and not assessment.has_source and stored_at is not None:
         offers = list_leftovers(assessment.node_reports)
         if newer := [o for o in offers if o.data.written_at > stored_at and not o.data.is_from_recovery]:
             listing = format_offers(newer, now=inputs.at)

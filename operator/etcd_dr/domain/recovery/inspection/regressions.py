@@ -69,7 +69,7 @@ def find_regression(evidence: AssessmentInput, assessment: Assessment) -> Revisi
     offers = find_replaced_leftovers(assessment)
     regression = _find_revision_regression(evidence, assessment)
     if regression is None:
-        return _find_leftover_regression(assessment, offers) or _find_moved_data_regression(assessment)
+        return _find_leftover_regression(evidence, assessment, offers) or _find_moved_data_regression(assessment)
     if not offers:
         return regression
     listing = format_offers(offers, now=assessment.assessed_at, replaces_cluster=True)
@@ -91,13 +91,19 @@ def find_replaced_leftovers(assessment: Assessment) -> list[LeftoverOffer]:
     )
 
 
-def _find_leftover_regression(assessment: Assessment, offers: Sequence[LeftoverOffer]) -> RevisionRegression | None:
-    problem = describe_missing_data(offers, now=assessment.assessed_at)
+def _find_leftover_regression(
+    evidence: AssessmentInput, assessment: Assessment, offers: Sequence[LeftoverOffer]
+) -> RevisionRegression | None:
+    problem = describe_missing_data(offers)
     if not problem:
         return None
+    # `restore` prints only the advice. Without a store, it ends with the offer, unless the user has specified a path.
+    offer = format_offers(offers, now=assessment.assessed_at, replaces_cluster=True)
+    has_store = any(not snapshot.summary.is_imported for snapshot in evidence.snapshots)
     return RevisionRegression(
         problem_summary(problem),
-        advice=problem_advice(problem),
+        advice=hint(problem_advice(problem), offer if has_store else ""),
+        leftover_offer="" if has_store else offer,
         loss_description=f"all data in {', '.join(offer.label for offer in missing_leftovers(offers))}",
         new_revisions=_written_since_start(_newest(_available_members(assessment))),
     )
