@@ -63,8 +63,7 @@ def test_rebuilds_from_the_survivor_when_two_of_three_disks_are_lost(planning: P
     assert result.phases == [
         phase(Preflight),
         phase(FetchSurvivor, "cp3"),
-        phase(UploadSource, *ALL_MEMBERS),
-        phase(BuildData, *ALL_MEMBERS),
+        concurrently(phase(UploadSource, *ALL_MEMBERS), phase(BuildData, *ALL_MEMBERS)),
         phase(StageData, *ALL_MEMBERS),
         phase(FenceWriters, *ALL_MEMBERS),
         phase(StopEtcd, *ALL_MEMBERS),

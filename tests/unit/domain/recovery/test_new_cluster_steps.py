@@ -373,7 +373,22 @@ def test_restore_stages_the_data_before_it_stops_the_old_cluster() -> None:
     plan = generic_plan(cluster(member("cp1", MemberVerdict.WIPED)))
 
     assert [type(step) for step in plan if type(step) in expected] == expected
-    assert phases_of(plan, *expected[:-2]) == [[step_type] for step_type in expected[:-2]]
+    assert phases_of(plan, *expected[4:-2]) == [[step_type] for step_type in expected[4:-2]]
+
+
+@pytest.mark.parametrize(
+    ("replaced_cluster_id", "expected"),
+    [
+        pytest.param("", [[steps.ProtectWorkloads], [steps.UploadSource, steps.BuildData]], id="down"),
+        pytest.param("c1", [[steps.UploadSource], [steps.ProtectWorkloads], [steps.BuildData]], id="serving"),
+    ],
+)
+def test_data_is_built_during_the_upload_unless_the_old_cluster_is_serving(
+    replaced_cluster_id: str, expected: list[list[type[steps.PlanStep]]]
+) -> None:
+    plan = generic_plan(cluster(member("cp1", MemberVerdict.WIPED)), replaced_cluster_id=replaced_cluster_id)
+
+    assert phases_of(plan, steps.ProtectWorkloads, steps.UploadSource, steps.BuildData) == expected
 
 
 def test_late_node_receives_its_data_after_etcd_has_stopped() -> None:

@@ -262,9 +262,14 @@ def prepare_new_data(plan: StepList, spec: NewClusterSpec) -> None:
         plan.add(steps.ManualStep, instruction=instruction)
     if not _is_fetched_after_stop(plan.assessment, spec):
         early = [member for member in spec.membership.members if member.node not in spec.late_nodes]
-        upload_source(plan, early)
-        add_protection_step(plan, spec)
-        plan.start_phase()
+        if spec.replaced_cluster_id:  # The workloads of a serving cluster would change during a long upload.
+            upload_source(plan, early)
+            add_protection_step(plan, spec)
+            plan.start_phase()
+        else:  # The protection step edits the source, but the upload and the build only read it.
+            add_protection_step(plan, spec)
+            plan.start_phase()
+            upload_source(plan, early)
         add_build_steps(plan, spec)
         stage_data(plan, early)
         add_safety_snapshot(plan, spec)
