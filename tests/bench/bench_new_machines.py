@@ -4,7 +4,10 @@ The baseline is `kubeadm init` and two `kubeadm join` commands on machines that 
 empty cluster, and includes no download, verification or snapshot. All machines share this machine's CPUs. Run
 `make tools SUITE=cluster` first.
 
-    PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_new_machines.py [--smallest]
+The time until the cluster is recovered runs from the start of the command to the end of the last step. The entire
+command also waits for the workloads, which the baseline does not have. Each restore prints its timeline to stderr.
+
+    PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_new_machines.py [--cases 1 2 3] [--smallest]
 """
 
 from __future__ import annotations
@@ -15,9 +18,8 @@ import json
 import os
 import sys
 import tempfile
-import time
 from collections.abc import Sequence
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 
 from real.kubeadm.fixtures import kubeadm_skip_reason
@@ -43,6 +45,7 @@ _CASES = (
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--smallest", action="store_true", help="run with one node as a smoke test")
+    parser.add_argument("--cases", type=int, nargs="+", default=[1, 2, 3], help="the rows of the table to measure")
     options = parser.parse_args()
     kit = kubeadm.find(os.environ)
     skip_reason = kubeadm_skip_reason()
@@ -65,9 +68,9 @@ def main() -> int:
         with site.cleanup:
             site.create(1 if options.smallest else NODES, etcd)
             user = site.save_snapshot()
-            print("| new machines at | kubeadm s | steps s | ratio | entire command s | ratio |")
-            print("| --- | ---: | ---: | ---: | ---: | ---: |")
-            for label, numbers, drops_packets in _CASES:
+            print("| new machines at | kubeadm s | steps s | ratio | recovered s | ratio | entire command s | ratio |")
+            print("| --- |" + " ---: |" * 7)
+            for label, numbers, drops_packets in (_CASES[case - 1] for case in options.cases):
                 times = measure_restore(site, user, numbers, drops_packets=drops_packets)
                 cells = (f"{seconds:.1f} | {seconds / site.kubeadm_seconds:.2f}" for seconds in times)
                 print(f"| {label} | {site.kubeadm_seconds:.1f} | {' | '.join(cells)} |", flush=True)
@@ -76,23 +79,27 @@ def main() -> int:
 
 def measure_restore(
     site: ProductionSite, user: User, numbers: Sequence[int], *, drops_packets: bool
-) -> tuple[float, float]:
-    """Replace all machines. Return the seconds from the first step to the end, and those of the entire command."""
+) -> tuple[float, float, float]:
+    """Replace all machines. Return the seconds of the steps, until the recovery, and of the entire command."""
     names = [machine.name for machine in site.machines]
     old_addresses = [machine.address for machine in site.machines]
     flags = site.replace_machines(names, dict(zip(names, numbers, strict=False)))
     user.machine.run("ip", "neighbor", "flush", "all")
     for address in old_addresses if drops_packets else ():  # No machine has this MAC address.
         user.machine.run("ip", "neighbor", "replace", address, "lladdr", "02:00:00:00:ff:ff", "dev", "eth0")
-    started = time.monotonic()
+    started_at = datetime.now(UTC)
     result = user.run_in_terminal(f"{CREDENTIALS}\netcd-dr restore {STORE_FLAG} --identity etcd-dr.key {flags}")
-    seconds = time.monotonic() - started
+    seconds = (datetime.now(UTC) - started_at).total_seconds()
     if result.status != 0:
         raise SystemExit(result.output)
     site.assert_works()
     report = json.loads(max(user.home.glob(".local/state/etcd-dr/prod/recoveries/*/report.json")).read_text())
-    recovery = datetime.fromisoformat(report["ended_at"]) - datetime.fromisoformat(report["begun_at"])
-    return recovery.total_seconds(), seconds
+    begun, ended = (
+        (datetime.fromisoformat(report[key]) - started_at).total_seconds() for key in ("begun_at", "ended_at")
+    )
+    phases = (f"{phase['title']} {phase['seconds']:.1f}" for phase in report["phases"])
+    print(f"planning and checks {begun:.1f}", *phases, sep=", ", file=sys.stderr)
+    return ended - begun, ended, seconds
 
 
 if __name__ == "__main__":

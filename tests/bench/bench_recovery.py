@@ -7,7 +7,12 @@ snapshot of the restored cluster. The time until the cluster is verified, which 
 The baseline downloads and decodes the snapshot, runs `etcdutl snapshot restore` once, and starts members on prepared
 data. It is measured with one member and with three, because the members share this machine's CPUs.
 
+With `--megabits`, the members are behind ssh servers that share a link of that speed, and the store is a directory. The
+time ends when a member first serves a linearizable read. This baseline copies the compressed snapshot to each node, and
+then unpacks it, restores it and starts etcd, on all nodes in parallel. This mode needs root and zstd.
+
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_recovery.py [--rounds 5] [--only NAME] [--smallest]
+        [--snapshot FILE] [--megabits 100 0] [--without zstd gzip]
 """
 
 from __future__ import annotations
@@ -15,6 +20,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import shlex
 import shutil
 import statistics
 import subprocess
@@ -25,14 +31,25 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import partial
+from itertools import product
 from pathlib import Path
 
 from bench.etcd_files import BENCH_DIRECTORY, SMALLEST, Dataset, snapshot_file
 from bench.kubernetes_values import pod_value
 from bench.programs import PROGRAM, precompile
-from bench.rounds import format_ratio, format_spread
+from bench.rounds import alternate, format_ratio, format_spread
 from bench.s3_store import s3_store
+from bench.ssh_cluster import (
+    enter_network_namespace,
+    limit_link,
+    recording_reads,
+    restore_command,
+    run_over_ssh,
+    ssh_cluster,
+)
 from etcd_dr.adapters.local_files import AtomicFileSink
+from etcd_dr.concurrency import run_all
 from etcd_dr.config.stores.s3 import S3Section
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.reporting.report import RecoveryReport
@@ -41,7 +58,9 @@ from etcd_dr.workflows.external_backups.import_file import ImportRequest, import
 from etcd_dr.workflows.transfer import fetch_snapshot
 from fakes.context import fake_context
 from fakes.toolset import FakeToolset
-from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster, preferred_etcd_binaries
+from real.local_nodes import LocalNodes
+from real.peers.control_planes import RunningControlPlane
+from real.peers.local_cluster import ClusterSettings, EtcdBinaries, EtcdProcess, LocalCluster, preferred_etcd_binaries
 from real.peers.weed import WeedS3
 from real.recovery_driver import RecoveryDriver
 from real.recovery_parts import LAYOUT
@@ -86,7 +105,12 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--only", help="measure only the dataset with this name")
     parser.add_argument("--smallest", action="store_true", help="run one round with a tiny database as a smoke test")
+    parser.add_argument("--snapshot", type=Path, help="measure this file instead of the datasets")
+    parser.add_argument("--megabits", type=int, nargs="+", help="restore over ssh at these link speeds; 0 is unlimited")
+    parser.add_argument("--without", nargs="+", default=[], metavar="PROGRAM", help="hide these programs from etcd-dr")
     options = parser.parse_args()
+    if options.megabits:
+        enter_network_namespace()
     precompile()
     binaries = preferred_etcd_binaries(os.environ)
     datasets = [dataset for dataset in DATASETS if options.only in (None, dataset.name)]
@@ -94,14 +118,19 @@ def main() -> int:
     if options.smallest:
         datasets = [SMALLEST]
         rounds = 1
-    for dataset in datasets:
-        file = snapshot_file(dataset, etcd=binaries.etcd.parent)
+    files = (snapshot_file(dataset, etcd=binaries.etcd.parent) for dataset in datasets)
+    for file in [options.snapshot] if options.snapshot else files:
+        title = f"{file.stem}, {file.stat().st_size / 1e6:.0f} MB"
+        if options.megabits:
+            print(f"## {title}\n", flush=True)
+            compare_over_ssh(file, binaries, link_speeds=options.megabits, hidden=options.without, rounds=rounds)
+            continue
         with wiped_cluster(file, binaries) as driver:
             # This recovery loads the data and saves the cluster's own snapshot, which the measured rounds start from.
             plan = driver.restore_plan()
             driver.run(plan)
             results = [measure(driver, plan, binaries) for _ in range(rounds)]
-        print("\n".join(format_table(f"{dataset.name}, {file.stat().st_size / 1e6:.0f} MB", results)), flush=True)
+        print("\n".join(format_table(title, results)), flush=True)
     return 0
 
 
@@ -213,6 +242,65 @@ def start_one(driver: RecoveryDriver, plan: Plan, work: Path) -> float:
 def start_three(driver: RecoveryDriver) -> float:
     """Time a cold start of the three recovered members."""
     return timed(lambda: driver.cluster.start(deadline_seconds=300))
+
+
+def compare_over_ssh(
+    file: Path, binaries: EtcdBinaries, *, link_speeds: Sequence[int], hidden: Sequence[str], rounds: int
+) -> None:
+    with tempfile.TemporaryDirectory() as name, ssh_cluster(file, Path(name), binaries) as (site, plane):
+        compressed = Path(name, "snapshot.db.zst")
+        subprocess.run(["zstd", "-q", file, "-o", compressed], check=True)
+        for node, program in product(plane.hosts, hidden):
+            (plane.directory / node / "bin" / program).symlink_to("/bin/false")
+        actions = {"etcd-dr": partial(restore_over_ssh, site), "baseline": partial(restore_manually, plane, compressed)}
+        contenders = {label: partial(seconds_until_serving, plane, action) for label, action in actions.items()}
+        for megabits in link_speeds:
+            limit_link(plane, megabits)
+            ours, baseline = alternate(contenders, rounds=rounds).values()
+            print(
+                f"{f'{megabits} Mbit/s' if megabits else 'loopback'}, {compressed.stat().st_size / 1e6:.0f} MB with "
+                f"zstd: etcd serves after {format_spread(ours)} s against {format_spread(baseline)} s, "
+                f"ratio {format_ratio(ours, baseline)}",
+                flush=True,
+            )
+
+
+def seconds_until_serving(plane: RunningControlPlane, restore: Callable[[], object]) -> float:
+    """Wipe the members, and time a restore until the first successful read."""
+    for member in plane.cluster.members:
+        run_over_ssh(plane, member.name, f"systemctl stop etcd.service && rm -rf {shlex.quote(str(member.data_dir))}*")
+    os.sync()
+    with recording_reads(plane.cluster) as answered_at:
+        started = time.monotonic()
+        restore()
+        plane.wait_for(lambda: bool(answered_at))
+    return min(answered_at) - started
+
+
+def restore_over_ssh(site: LocalNodes) -> None:
+    command = [PROGRAM, "restore", "--yes", "-o", "json"]
+    result = subprocess.run(command, cwd=site.directory, capture_output=True, text=True, check=False)
+    if result.returncode:
+        sys.exit(f"the restore failed:\n{result.stdout}{result.stderr}")
+    phases = json.loads(result.stdout)["report"]["phases"]
+    print(*(f"{phase['title']} {phase['seconds']:.1f}" for phase in phases), sep=", ", file=sys.stderr)
+
+
+def restore_manually(plane: RunningControlPlane, compressed: Path) -> None:
+    database = Path("/mnt/snapshot.db")
+
+    def restore(member: EtcdProcess) -> None:
+        with compressed.open("rb") as file:
+            run_over_ssh(plane, member.name, f"cat > {database}.zst", stdin=file)
+        commands = [
+            f"{shutil.which('zstd')} -d --rm {database}.zst",
+            shlex.join(restore_command(member, database)),
+            "systemctl start --no-block etcd.service",
+            f"rm {database}",
+        ]
+        run_over_ssh(plane, member.name, " && ".join(commands))
+
+    run_all(restore, plane.cluster.members)
 
 
 def timed(action: Callable[[], object]) -> float:

@@ -17,10 +17,8 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
@@ -28,14 +26,12 @@ from pathlib import Path
 from bench.bench_workloads import generate, write
 from bench.programs import PROGRAM, precompile
 from bench.rounds import alternate, format_ratio, format_spread
+from bench.ssh_cluster import enter_network_namespace, limit_link, recording_reads, run_over_ssh, ssh_cluster
 from etcd_dr.concurrency import run_all
-from etcd_dr.errors import EtcdError
 from real.local_nodes import LocalNodes
-from real.peers.control_planes import RunningControlPlane, systemd_plane
+from real.peers.control_planes import RunningControlPlane
 from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster, preferred_etcd_binaries
-from real.peers.sshd import find_sshd, sshd_skip_reason
-
-_RESTORE_FLAGS = ("--name=", "--data-dir=", "--initial-cluster=", "--initial-cluster-token=", "--initial-advertise-")
+from real.peers.sshd import sshd_skip_reason
 
 
 def generate_database(directory: Path, binaries: EtcdBinaries, nodes: int) -> Path:
@@ -46,56 +42,18 @@ def generate_database(directory: Path, binaries: EtcdBinaries, nodes: int) -> Pa
         return (cluster.members[0].data_dir / "member/snap/db").rename(directory / "source.db")
 
 
-def load(cluster: LocalCluster, database: Path) -> None:
-    for member in cluster.members:
-        member.wipe()
-        flags = [
-            word for word in member.settings.command_line(cluster.binaries.etcd) if word.startswith(_RESTORE_FLAGS)
-        ]
-        command = [cluster.binaries.etcdutl, "snapshot", "restore", database, "--skip-hash-check", *flags]
-        subprocess.run(command, check=True, capture_output=True)
-
-
-def limit_link(plane: RunningControlPlane, megabits: int) -> None:
-    subprocess.run(["tc", "qdisc", "del", "dev", "lo", "root"], capture_output=True, check=False)
-    if not megabits:
-        return
-    rules = ["qdisc add dev lo root handle 1: htb"]
-    for flow, direction in (("1:1", "dport"), ("1:2", "sport")):
-        rules.append(f"class add dev lo parent 1: classid {flow} htb rate {megabits}mbit quantum 65536")
-        for host in plane.hosts.values():
-            rules.append(
-                f"filter add dev lo parent 1: protocol ip u32 match ip {direction} {host.port} 0xffff flowid {flow}"
-            )
-    subprocess.run(["tc", "-batch", "-"], input="\n".join(rules), text=True, check=True)
-
-
 def measure_outage(cluster: LocalCluster, action: Callable[[], object]) -> float:
-    answered_at = []
-    finished = threading.Event()
-
-    def poll(member) -> None:
-        with member.gateway(timeout_seconds=0.5) as gateway:
-            while not finished.wait(0.1):
-                with suppress(EtcdError):
-                    gateway.call("/v3/kv/range", {"key": "eA=="})
-                    answered_at.append(time.monotonic())
-
     os.sync()
-    for member in cluster.members:
-        threading.Thread(target=poll, args=(member,), daemon=True).start()
-    time.sleep(1)
-    action()
-    time.sleep(1)
-    finished.set()
+    with recording_reads(cluster) as answered_at:
+        time.sleep(1)
+        action()
+        time.sleep(1)
     return max(later - earlier for earlier, later in pairwise(sorted(answered_at)))
 
 
 def restart(plane: RunningControlPlane) -> None:
     def systemctl(verb: str, member) -> None:
-        login = ["ssh", "-F", plane.directory / "ssh_config", "-oControlMaster=auto", "-oControlPersist=30"]
-        command = [*login, f"-oControlPath={tempfile.gettempdir()}/%C", member.name, f"systemctl {verb} etcd.service"]
-        subprocess.run(command, check=True, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        run_over_ssh(plane, member.name, f"systemctl {verb} etcd.service")
 
     def is_leader(member) -> bool:
         with member.gateway() as gateway:
@@ -132,31 +90,18 @@ def main() -> None:
     parser.add_argument("--megabits", type=int, nargs="+", default=[0, 100], help="the link speeds; 0 is unlimited")
     parser.add_argument("--nodes", type=int, default=5000)
     parser.add_argument("--snapshot", type=Path)
-    parser.add_argument("--in-namespace", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if reason := sshd_skip_reason(os.environ):
         print(f"not measured: {reason}")
         return
-    if not options.in_namespace:
-        sys.exit(subprocess.call(["unshare", "--net", sys.executable, *sys.argv, "--in-namespace"]))
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    enter_network_namespace()
     precompile()
     binaries = preferred_etcd_binaries(os.environ)
-    settings = ClusterSettings(
-        quota_bytes=8 << 30, durable=True, heartbeat_milliseconds=100, election_milliseconds=1000
-    )
-    with (
-        tempfile.TemporaryDirectory() as name,
-        LocalCluster(Path(name, "etcd"), binaries=binaries, settings=settings) as cluster,
-    ):
-        load(cluster, options.snapshot or generate_database(Path(name), binaries, options.nodes))
-        with systemd_plane(cluster, find_sshd(os.environ)) as plane:
-            site = LocalNodes(cluster, Path(name))
-            site.document["clusters"][0]["control_plane"] = plane.section()
-            site.write()
-            subprocess.run([PROGRAM, "snapshot", "save"], cwd=name, check=True)
+    with tempfile.TemporaryDirectory() as name:
+        database = options.snapshot or generate_database(Path(name), binaries, options.nodes)
+        with ssh_cluster(database, Path(name), binaries) as (site, plane):
             actions = {"rollback": partial(roll_back, site), "restart": partial(restart, plane)}
-            contenders = {label: partial(measure_outage, cluster, action) for label, action in actions.items()}
+            contenders = {label: partial(measure_outage, site.cluster, action) for label, action in actions.items()}
             for megabits in options.megabits:
                 limit_link(plane, megabits)
                 ours, baseline = alternate(contenders, rounds=options.rounds).values()
