@@ -494,3 +494,19 @@ def test_reports_agree_on_a_systemd_unit_with_a_wrapper_script(script: str, hide
     expected_location = f"{node.bin}/etcd, line 3" if hides_flags else "/etc/systemd/system/etcd.service, line 2"
     assert doctor_report.etcd.forces_new_cluster == expected_location
     assert bool(doctor_report.etcd.problem) is hides_flags
+
+
+def test_stopped_member_is_awaited_at_its_configured_client_url_instead_of_the_registered_one(
+    node: StoppedNode,
+) -> None:
+    new_url = "https://new.example:2379"
+    node.write_etcd_manifest(f"--advertise-client-urls={new_url}")
+    [failed] = with_unreachable(healthy(1), "m1").endpoints
+    endpoints = (replace(failed, endpoint="https://m1.example:2379"), replace(failed, endpoint=new_url))
+    inspection = NodeInspection("cp1", "here", ProbeResult(node.node().inspect(deadline=TIMEOUT_SECONDS)))
+    cluster = replace(healthy(1), endpoints=endpoints)
+
+    [member] = assess(AssessmentInput("prod", "static-pod", START_TIME, cluster, inspections=(inspection,))).members
+
+    assert member.client_urls == ("https://m1.example:2379",)
+    assert member.endpoint == new_url
