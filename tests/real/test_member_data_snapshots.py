@@ -23,7 +23,7 @@ from etcd_dr.adapters.scratch import DirectoryScratch, LocalScratchDirectories, 
 from etcd_dr.boltdb.single_pages import read_metas
 from etcd_dr.domain.talos.node_state import FileEntry
 from etcd_dr.domain.write_ahead_log import ENTRY_RECORD, iter_wal_records
-from etcd_dr.errors import EtcdError, FileUnreadable, SnapshotDamaged, UnsupportedFormat, UsageError
+from etcd_dr.errors import EtcdError, FileUnreadable, SnapshotDamaged, UsageError
 from etcd_dr.workflows.external_backups.unwrap import unwrap_file
 from etcd_dr.workflows.talos.disaster_copy import open_best_copy
 from fakes.talos import FakeFleet

@@ -7,6 +7,7 @@ import signal
 import tarfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -43,8 +44,8 @@ def save_with_etcdctl(cluster: LocalCluster, path: Path) -> Path:
 
 @pytest.fixture
 def nodes(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> LocalNodes:
-    """One member, and a configured store that is empty."""
-    return LocalNodes(fresh_cluster(size=1), tmp_path)
+    """One member. The configured store is empty and has no recipient, so a restore does not use it."""
+    return LocalNodes(fresh_cluster(size=1), tmp_path, encryption={"enabled": True})
 
 
 @pytest.fixture
@@ -131,7 +132,10 @@ def test_killed_restore_continues_without_the_original_file(
         child.expect(r"\] start etcd on ")
         child.kill(signal.SIGKILL)
         child.wait()
+    repeated = nodes.cli("restore", file, "--yes", "--allow-data-loss")
     file.unlink()
+    assert repeated.status == 75
+    assert "etcd-dr recover resume" in repeated.err
     assert len(temporary_stores(nodes)) == 1
 
     result = nodes.cli("recover", command, "--yes")
@@ -151,6 +155,61 @@ def test_member_with_newer_data_is_offered_before_the_file(nodes: LocalNodes, tm
     assert unattended.status == 69
     assert result.status == 0, result.output
     assert has_key(nodes.cluster, b"/late")
+    assert "the backup was not restored" in result.output
+
+
+def test_stopped_cluster_is_rolled_back_with_consent(nodes: LocalNodes, tmp_path: Path) -> None:
+    """The manual procedure starts by stopping etcd."""
+    file = save_with_etcdctl(nodes.cluster, tmp_path / "backups/snapshot.db")
+    nodes.stop("m1")
+
+    result = nodes.cli("restore", file, "--yes", "--allow-data-loss")
+
+    assert result.status == 0, result.err
+    assert not has_key(nodes.cluster, b"/late")
+
+    nodes.wipe("m1")
+    assert "interrupted" not in nodes.cli("restore", file, "--dry-run").out
+
+
+def test_cluster_that_has_restarted_empty_is_reported_as_data_loss(nodes: LocalNodes, tmp_path: Path) -> None:
+    file = save_with_etcdctl(nodes.cluster, tmp_path / "backups/snapshot.db")
+    nodes.wipe("m1")
+    nodes.cluster.member("m1").start()
+    nodes.cluster.wait_until_healthy()
+
+    refused = nodes.cli("restore", file, "--yes")
+
+    assert refused.status == 69
+    assert "DATA LOSS" in refused.err
+    assert refused.err.endswith(f"etcd-dr restore {file} --allow-data-loss\n")
+
+
+def test_renamed_directory_with_newer_data_stops_an_unattended_restore(nodes: LocalNodes, tmp_path: Path) -> None:
+    file = save_with_etcdctl(nodes.cluster, tmp_path / "backups/snapshot.db")
+    nodes.stop("m1")
+    member = nodes.cluster.member("m1").data_dir / "member"
+    renamed = member.rename(member.with_suffix(".bak"))
+
+    refused = nodes.cli("restore", file, "--yes")
+    restored = nodes.cli("restore", renamed, "--yes")
+
+    assert refused.status == 69
+    assert f"etcd-dr restore {renamed}" in refused.err
+    assert restored.status == 0, restored.err
+    assert has_key(nodes.cluster, b"/late")
+
+
+def test_time_in_a_name_without_a_time_zone_does_not_understate_the_loss(nodes: LocalNodes, tmp_path: Path) -> None:
+    """The file is seven hours old, and was named at UTC+6."""
+    now = datetime.now(UTC)
+    file = save_with_etcdctl(nodes.cluster, tmp_path / f"etcd-{now - timedelta(hours=1):%F_%H-%M-%S}.db")
+    os.utime(file, ((now - timedelta(hours=7)).timestamp(),) * 2)
+    nodes.wipe("m1")
+
+    result = nodes.cli("restore", file, "--yes", "-o", "json")
+
+    assert result.document["report"]["planned_loss"]["seconds"] is None
 
 
 def test_archive_of_a_data_directory_restores_the_member_instead_of_the_older_snapshot_in_it(
@@ -223,7 +282,7 @@ def test_unreachable_store_does_not_prevent_the_restore_of_a_file(
     (tmp_path / "store").rename(tmp_path / "unmounted")
     nodes.wipe("m1")
 
-    result = nodes.cli("restore", file, "--yes", "--no-store-writes")
+    result = nodes.cli("restore", file, "--yes")
 
     assert result.status == 0, result.err
     assert has_key(nodes.cluster, b"/kept")

@@ -61,6 +61,7 @@ LAYOUTS = {
         "etcd-2026-08-20.db.gz": gzip.compress(NEW),
         "job.log": b"ok",
     },
+    "12-hour clock": {"etcd-2026-08-20_12-00.db": OLD, "etcd-2026-08-20_03-00.db": NEW},
     "weekdays": {"etcd-thursday.db": OLD, "etcd-friday.db": NEW},
     "kubeadm": {
         "kubeadm-backup-etcd-2026-01-03-10-00-00/etcd/member/snap/db": OLD[:-32],
@@ -255,6 +256,16 @@ def test_id_selects_a_stored_snapshot_although_a_file_has_that_name(
 
     assert download(cli, "latest", "--store", cli.store).status == 0
     assert downloaded(cli) == NEW
+
+
+def test_keys_are_extracted_from_a_separate_archive(cli: CommandLine) -> None:
+    keys = gzip.compress(tar_archive({"etc/kubernetes/pki/sa.key": b"secret", "etc/kubernetes/pki/ca.crt": b"public"}))
+    directory = write_backups(cli, {"etcd-2026-08-20.db": NEW, "pki-2026-08-20.tar.gz": keys})
+
+    result = cli("snapshot", "download", directory, "--control-plane-files", cli.directory / "files")
+
+    assert result.status == 0, result.err
+    assert (cli.directory / "files/backup/etc/kubernetes/pki/sa.key").read_bytes() == b"secret"
 
 
 @pytest.mark.parametrize("in_archive", [False, True])

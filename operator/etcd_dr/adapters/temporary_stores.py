@@ -16,18 +16,18 @@ from pathlib import Path
 
 from etcd_dr.adapters.local_files import translate_file_errors
 
-_STATE_DIR_HINT = "Select another directory with --state-dir DIR."
+STATE_DIR_HINT = "Select another directory with --state-dir DIR."
 
 
 class TemporaryStoreDirectories:
     def __init__(self, root: Path) -> None:
-        self._root = root
+        self.root = root
 
     @contextmanager
     def create(self) -> Iterator[Path]:
         """Yield a new directory, which stays locked even if `rename` is called."""
-        directory = self._root / f"new-{secrets.token_hex(8)}"
-        with translate_file_errors(self._root, next_step=_STATE_DIR_HINT):
+        directory = self.root / f"new-{secrets.token_hex(8)}"
+        with translate_file_errors(self.root, next_step=STATE_DIR_HINT):
             for folder in reversed((directory, *directory.parents)):
                 if not folder.is_dir():
                     folder.mkdir(mode=0o700, exist_ok=True)
@@ -35,8 +35,8 @@ class TemporaryStoreDirectories:
             yield directory
 
     def rename(self, directory: Path, snapshot_id: str) -> Path:
-        with translate_file_errors(self._root, next_step=_STATE_DIR_HINT):
-            return directory.rename(self._root / snapshot_id)
+        with translate_file_errors(self.root, next_step=STATE_DIR_HINT):
+            return directory.rename(self.root / snapshot_id)
 
     def find(self, snapshot_id: str) -> Path | None:
         return next((directory for directory in self._list() if directory.name == snapshot_id), None)
@@ -53,7 +53,7 @@ class TemporaryStoreDirectories:
 
     def _list(self) -> list[Path]:
         with suppress(OSError):
-            return list(self._root.iterdir())
+            return list(self.root.iterdir())
         return []
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.config.stores.argument import resolve_store
 from etcd_dr.domain.snapshots.selection import ALIASES, is_snapshot_id
-from etcd_dr.errors import UsageError
+from etcd_dr.errors import ConfigError, UsageError
 
 if TYPE_CHECKING:
     from etcd_dr.config.target import Target
@@ -42,7 +42,14 @@ def is_backup_path(invocation: Invocation, argument: str | None) -> bool:
     An alias is never a path. If a store is configured, an ID selects a stored snapshot even if a file has that name,
     because that file is probably an earlier download.
     """
-    if not argument or argument.lower() in ALIASES:
+    if not argument:
+        return False
+    if argument.lower() in ALIASES:
+        if os.path.lexists(argument) and local_settings(invocation).store is None:
+            raise ConfigError(
+                f"{argument} selects a snapshot in a store, but no store is configured",
+                next_step=f"To use the file with that name, specify ./{argument}. Otherwise, add --store.",
+            )
         return False
     if not is_snapshot_id(argument):
         return os.sep in argument or "." in argument or os.path.lexists(argument)

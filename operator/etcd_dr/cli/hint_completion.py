@@ -48,11 +48,14 @@ class SpecifiedBackup:
     argument: str
     snapshot_id: str
 
-    def add_to(self, command: str, rest: str) -> str:
-        """Return the text after a command's name, with the path instead of the ID or the default snapshot."""
+    def add_to(self, command: str, rest: str) -> tuple[str, str]:
+        """Return a command's name and the text after it, with the path instead of the ID or the default snapshot."""
+        if command in ("recover plan", "recover run") and (self.snapshot_id in rest or "--restore-file" in rest):
+            command = "restore"  # These commands accept no path.
+            rest = rest.replace(" --snapshot ", " ").replace(" --method restore", "")
         rest = rest.replace(self.snapshot_id, self.argument)
         has_source = self.argument in rest or _OTHER_SOURCE_PATTERN.search(rest)
-        return rest if has_source or command not in _BACKUP_COMMANDS else f" {self.argument}{rest}"
+        return command, rest if has_source or command not in _BACKUP_COMMANDS else f" {self.argument}{rest}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +119,7 @@ class HintCompleter:
         if "--help" in rest.partition(" | ")[0].split():
             return f"etcd-dr {name}{rest}"
         if self.backup is not None:
-            rest = self.backup.add_to(name, rest)
+            name, rest = self.backup.add_to(name, rest)
         args = rest.partition(" | ")[0].split()
         excluded = set(args)
         if "--plan" in args:

@@ -1,20 +1,32 @@
-"""Imports the backup that the user specified for a restore or a drill, and shows what it contains."""
+"""Imports the backup that the user specified for a restore, a drill or a download of its keys, and shows what it contains."""
 
 from __future__ import annotations
 
 from contextlib import ExitStack
 from pathlib import Path
 
-from etcd_dr.cli.backup_argument import open_place, report_choice
+from etcd_dr.cli.backup_argument import local_settings, open_place, report_choice
+from etcd_dr.cli.cluster_access import ClusterAccess
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.process import whoami
 from etcd_dr.config.target import Target
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import escape_unprintable, format_count, format_size
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring.temporary_store import import_toolset, open_temporary_archive
+from etcd_dr.wiring.temporary_store import import_toolset, open_temporary_archive, with_temporary_store
+from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.external_backups.import_file import ImportRequest
 from etcd_dr.workflows.external_backups.temporary_import import import_temporarily
+
+
+def open_backup_as_store(invocation: Invocation, argument: str, context: Context, cleanup: ExitStack) -> ClusterAccess:
+    """Import a backup into a temporary store. It may be from any cluster, so it is not compared with any nodes."""
+    settings = local_settings(invocation).replace(etcd=None, talos=None, control_plane=None)
+    cluster = settings.effective_name
+    directory = cleanup.enter_context(ConfiguredToolset(settings, context).directories.open(expected_bytes=0))
+    import_argument(invocation, argument, directory, target=settings, cluster=cluster, context=context)
+    target = with_temporary_store(settings, directory)
+    return ClusterAccess(open_temporary_archive(directory, cluster, context, cleanup), lambda: target)
 
 
 def import_argument(
@@ -41,7 +53,7 @@ def import_argument(
         invocation.note(
             escape_unprintable(
                 f"the backup also has the control plane's keys ({imported.keys.directory}). A restore installs them "
-                "only on blank machines (--new-node)"
+                "on blank machines, and on existing nodes only on request"
             )
         )
     return snapshot

@@ -30,8 +30,8 @@ from etcd_dr.ports.context import Context
 from etcd_dr.wiring.members import make_scratch
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.workflows.external_backups.archives import UnwrappedMember
 from etcd_dr.workflows.external_backups.locations import BackupSource
-from etcd_dr.workflows.external_backups.unwrap import UnwrappedMember
 from etcd_dr.workflows.history.cluster import ClusterHistory, PrimaryT
 from etcd_dr.workflows.history.databases import (
     OpenDatabase,

@@ -11,10 +11,10 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from etcd_dr.adapters.temporary_stores import TemporaryStoreDirectories
+from etcd_dr.adapters.temporary_stores import STATE_DIR_HINT, TemporaryStoreDirectories
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.errors import JournalDamaged
+from etcd_dr.errors import FileUnreadable, JournalDamaged, LocalStorageFull, StoreError
 from etcd_dr.wiring.recovery import recovery_journal
 from etcd_dr.wiring.temporary_store import open_temporary_archive, with_temporary_store
 from etcd_dr.workflows.journal.status import unfinished_recovery_ids
@@ -41,10 +41,15 @@ def _with_backup(
     from etcd_dr.cli.temporary_import import import_argument  # Loads the readers for archives and the WAL.
 
     directories = _directories(session)
-    directory = cleanup.enter_context(directories.create())
-    snapshot = import_argument(
-        invocation, argument, directory, target=session.target, cluster=session.cluster, context=session.context
-    )
+    try:
+        directory = cleanup.enter_context(directories.create())
+        snapshot = import_argument(
+            invocation, argument, directory, target=session.target, cluster=session.cluster, context=session.context
+        )
+    except (FileUnreadable, LocalStorageFull, StoreError) as error:
+        if str(directories.root) in f"{error} {error.next_step}":
+            error.next_step = f"The restore keeps a copy of the backup in {session.state_dir}. {STATE_DIR_HINT}"
+        raise
     directory = directories.rename(directory, str(snapshot.id))
     return replace(_with_store(session, directory, cleanup), backup_id=str(snapshot.id))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -43,7 +44,9 @@ from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
 from etcd_dr.cli.recovery.terminal_dialog import TerminalDialog
 from etcd_dr.cli.snapshots.parameters import BACKUP_PATH_HELP, RestorePointOptions
 from etcd_dr.config.node_flags import parse_nodes
+from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.errors import ConfigError, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
 from etcd_dr.workflows.recovery.planning.choice import parse_plan_choice
 from etcd_dr.workflows.recovery.restore import RestoreChecks, restore_cluster
@@ -129,7 +132,7 @@ def restore(invocation: Invocation, options: RestoreOptions) -> int:
     flags = options.plan_flags()
     choice = parse_plan_choice(flags if backup is None else replace(flags, snapshot=None), now=datetime.now(UTC))
     is_interactive = not options.yes and invocation.stdin.isatty()
-    if backup is None and (choice.options.selector is not None or options.allow_data_loss):
+    if choice.options.selector is not None:
         invocation.target(queries_members=False).require_store()
     if not options.dry_run and not options.yes and not is_interactive:
         # An unattended restore without a store always has the exit status of a configuration error.
@@ -163,7 +166,17 @@ def restore(invocation: Invocation, options: RestoreOptions) -> int:
             return print_dry_run(invocation, session, result, verbose=options.verbose)
         if result is not None:
             print_outcome(invocation, session, result, is_loss_shown=True, verbose=options.verbose)
+            if backup is not None and result.plan.method is not RecoveryMethod.RESTORE:
+                _note_unused_backup(invocation, backup)
     return 0
+
+
+def _note_unused_backup(invocation: Invocation, backup: str) -> None:
+    advice = hint(
+        "the backup was not restored, because the recovery used the members' own data. To roll back to it, run:",
+        ShellCommand(f"etcd-dr restore {shlex.quote(backup)} --allow-data-loss"),
+    )
+    invocation.warn(invocation.hints.complete(advice))
 
 
 def _declared_lost(options: RestoreOptions) -> set[str]:

@@ -45,7 +45,9 @@ from etcd_dr.wiring.recovery_platform import RecoveryWiring
 from etcd_dr.wiring.session_dependencies import ConfiguredSessionDependencies
 from etcd_dr.wiring.stores import layout_of
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.clusters import find_clusters
 from etcd_dr.workflows.nodes.absent_machines import AbsentMachines
+from etcd_dr.workflows.recovery.planning.encryption import lacks_recipients
 from etcd_dr.workflows.recovery.session import RecoverySession, require_tls_verification
 
 
@@ -236,16 +238,35 @@ def _open_store(
 ) -> tuple[Target, ObjectStore | None]:
     if target.store is None:
         return target, None
+    if has_backup:
+        return _open_optional_store(invocation, target, context, stack)
     target, store = stack.enter_context(open_selected_store(target, context))
-    if nodes is NodeSearch.NONE:
-        return target, store
-    advice = describe_foreign_backups(target, store, context, command="etcd-dr restore {}")
-    if advice and has_backup:  # Nothing must be written among another tool's backups.
-        invocation.remove_store_from_hints()
-        return target.replace(store=None), None
-    if advice:
+    if nodes is not NodeSearch.NONE and (
+        advice := describe_foreign_backups(target, store, context, command="etcd-dr restore {}")
+    ):
         stack.enter_context(_advising(invocation, advice))
     return target, store
+
+
+def _open_optional_store(
+    invocation: Invocation, target: Target, context: Context, stack: ExitStack
+) -> tuple[Target, ObjectStore | None]:
+    """A restore from a path does not need the store, so it continues without one that it cannot or must not write to."""
+    try:
+        opened, store = stack.enter_context(open_selected_store(target, context))
+        if target.copies or find_clusters(store, prefix=opened.require_store().prefix):
+            return opened, store
+        if describe_foreign_backups(opened, store, context, command="{}"):
+            reason = "it has the backups of another tool"
+        elif lacks_recipients(target.encryption):
+            reason = "it is empty, and no recipient is configured for new snapshots"
+        else:
+            return opened, store
+    except (StoreError, ConfigError) as error:
+        reason = f"it cannot be read: {escape_unprintable(str(error))}"
+    invocation.warn(f"continuing without the store, because {reason}")
+    invocation.remove_store_from_hints()
+    return target.replace(store=None, copies=(), unselected_stores=(), external_backups=None, watched_store=None), None
 
 
 @contextmanager

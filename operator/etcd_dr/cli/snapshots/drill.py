@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from etcd_dr.cli.backup_argument import is_backup_path, local_settings
+from etcd_dr.cli.backup_argument import is_backup_path
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
@@ -45,7 +45,6 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.backups import backup_wiring
 from etcd_dr.wiring.recovery import find_differences
-from etcd_dr.wiring.temporary_store import open_temporary_archive, with_temporary_store
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.readiness.settings import remote_stores
@@ -171,22 +170,12 @@ def _open_source(
     invocation: Invocation, selection: RestorePointOptions, trusted: Sequence[str], context: Context, cleanup: ExitStack
 ) -> tuple[ClusterAccess, Selector]:
     if selection.snapshot is not None and is_backup_path(invocation, selection.snapshot):
+        from etcd_dr.cli.temporary_import import open_backup_as_store  # Loads the readers for archives and the WAL.
+
         selection.reject_restore_point()
-        return _open_backup(invocation, selection.snapshot, context, cleanup), Latest(verified=False)
+        return open_backup_as_store(invocation, selection.snapshot, context, cleanup), Latest(verified=False)
     selector = parse_choice(selection, default=default_selector(trusted, fallback="latest-verified"))
     return cleanup.enter_context(open_cluster(invocation, context, all_stores=True)), selector
-
-
-def _open_backup(invocation: Invocation, argument: str, context: Context, cleanup: ExitStack) -> ClusterAccess:
-    """Import a backup into a temporary store. It may be from any cluster, so it is not compared with any nodes."""
-    from etcd_dr.cli.temporary_import import import_argument  # Loads the readers for archives and the WAL.
-
-    settings = local_settings(invocation).replace(etcd=None, talos=None, control_plane=None)
-    cluster = settings.effective_name
-    directory = cleanup.enter_context(ConfiguredToolset(settings, context).directories.open(expected_bytes=0))
-    import_argument(invocation, argument, directory, target=settings, cluster=cluster, context=context)
-    target = with_temporary_store(settings, directory)
-    return ClusterAccess(open_temporary_archive(directory, cluster, context, cleanup), lambda: target)
 
 
 def _drill_run_document(

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TextIO
@@ -52,6 +52,7 @@ from etcd_dr.domain.snapshots.selection import ALIASES
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_size, format_timestamp
 from etcd_dr.errors import SnapshotNotFound, UsageError
+from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import FileSink, check_new_directory
 from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder
 from etcd_dr.workflows.control_plane_files import extract_control_plane_files, read_control_plane_files
@@ -153,15 +154,17 @@ def fetch(invocation: Invocation, options: SnapshotFetchOptions) -> None:
         invocation = replace(invocation, process=replace(invocation.process, stdout=invocation.stderr))
     elif options.to is not None:
         reject_special_file(Path(options.to))
-    if (argument := _backup_argument(invocation, options.selection)) is not None:
-        _convert(invocation, argument, options, files=files)
-        return
-    selector = parse_choice(
-        options.selection, default=default_selector(options.trust_unsigned, fallback="latest-verified")
-    )
+    argument = _backup_argument(invocation, options.selection)
+    if argument is not None:
+        options.selection.reject_restore_point()
+        if options.control_plane_files is None:
+            _convert(invocation, argument, options, files=files)
+            return
+    selection = options.selection if argument is None else RestorePointOptions()
+    selector = parse_choice(selection, default=default_selector(options.trust_unsigned, fallback="latest-verified"))
     with (
         cancel_on_signals() as cancellation,
-        open_cluster(invocation, invocation.context(cancellation), all_stores=True) as access,
+        _open_source(invocation, argument, invocation.context(cancellation)) as access,
     ):
         catalog = read_trusted_catalog(access, options.trust_unsigned)
         restore_point = resolve_restore_point(invocation, access, catalog, selector)
@@ -201,6 +204,17 @@ def _backup_argument(invocation: Invocation, selection: RestorePointOptions) -> 
     return find_default_directory() if not has_store and selection == RestorePointOptions() else None
 
 
+@contextmanager
+def _open_source(invocation: Invocation, argument: str | None, context: Context) -> Iterator[ClusterAccess]:
+    with ExitStack() as cleanup:
+        if argument is None:
+            yield cleanup.enter_context(open_cluster(invocation, context, all_stores=True))
+        else:
+            from etcd_dr.cli.temporary_import import open_backup_as_store  # Loads the readers for archives and the WAL.
+
+            yield open_backup_as_store(invocation, argument, context, cleanup)
+
+
 def _convert(invocation: Invocation, argument: str, options: SnapshotFetchOptions, *, files: FileSink) -> None:
     # Imported here, so that a regular download does not load the readers for archives and the WAL.
     from etcd_dr.workflows.external_backups.convert import ConversionRequest, convert_backup
@@ -208,12 +222,11 @@ def _convert(invocation: Invocation, argument: str, options: SnapshotFetchOption
     from etcd_dr.workflows.wal_replay.newest_database import describe_replay
     from etcd_dr.workflows.wal_replay.stored_bases import stored_bases
 
-    options.selection.reject_restore_point()
-    if options.control_plane_files or options.trust_unsigned:
+    if options.trust_unsigned:
         raise UsageError(
-            "--control-plane-files and --trust-unsigned apply only to the snapshots in a store",
+            "--trust-unsigned applies only to the snapshots in a store",
             subject=argument,
-            next_step="Specify only --to FILE with a path.",
+            next_step="Remove the option.",
         )
     destination = Path(options.to or "-").absolute()
     settings = local_settings(invocation)

@@ -87,7 +87,9 @@ def find_rivals(newest: BackupCandidate, older: Sequence[BackupCandidate]) -> li
         rivals = list(older[: max(len(copied), _UNDATED_READS - 1)])
     # The last backup before the cluster was emptied is the newest of the much larger ones.
     larger = next((other for other in older if other.file.size_bytes > newest.file.size_bytes * _SHRINKAGE), None)
-    return rivals if larger is None or larger in rivals else [*rivals, larger]
+    # A name can mislead, for example with a 12-hour clock.
+    last_modified = max((newest, *older), key=lambda candidate: candidate.file.modified_at)
+    return list(dict.fromkeys(rival for rival in (*rivals, larger, last_modified) if rival and rival != newest))
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,8 +116,10 @@ class ExaminedBackup:
         return f"{time}, revision {self.revision}, {keys}, {format_size(self.candidate.file.size_bytes)}"
 
     def is_later_than(self, other: ExaminedBackup) -> bool:
-        is_exact = self.data_time is not None and other.data_time is not None
-        return self.taken_at - other.taken_at > (_CLOCK_SKEW if is_exact else _COPY_DURATION)
+        if self.data_time is not None and other.data_time is not None:
+            return self.data_time - other.data_time > _CLOCK_SKEW
+        was_written_earlier = other.candidate.file.modified_at - self.candidate.file.modified_at > _COPY_DURATION
+        return self.taken_at - other.taken_at > _COPY_DURATION and not was_written_earlier
 
     def is_of_same_cluster(self, other: ExaminedBackup) -> bool:
         return not self.identity or not other.identity or not self.identity.isdisjoint(other.identity)

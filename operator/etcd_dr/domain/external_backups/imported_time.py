@@ -22,7 +22,7 @@ The result is never in the future. A time in the file name is ignored if it is m
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 from etcd_dr.domain.backup_names import MAX_DATE_ERROR, ParsedBackupName, PartialDate
@@ -31,6 +31,10 @@ from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import TimeUnknown, UsageError
 from etcd_dr.hints import ShellCommand, hint
+
+_CLOCK_TOLERANCE = timedelta(minutes=1)
+_MAX_WRITE_DURATION = timedelta(minutes=14)
+"""Less than the smallest difference between two time zones."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +47,8 @@ class ImportedTime:
     taken_at: datetime
     origin: str
     warnings: tuple[str, ...] = ()
+    is_estimate: bool = False
+    """Whether the time relies on an assumption about the name, which the modification time does not confirm."""
 
 
 def check_taken_at(taken_at: datetime | None, *, now: datetime) -> None:
@@ -106,7 +112,8 @@ def determine_imported_time(evidence: ImportTimeEvidence, catalog: Catalog, *, n
             )
         if conflict is not None and name.is_approximate:
             raise _conflict_error(f"the time in the file name ({name_time:%Y-%m-%d %H:%M} UTC)", evidence, conflict)
-        return _clamp_to_now(name_time, "name", warning, now=now)
+        is_confirmed = -_CLOCK_TOLERANCE <= evidence.modified_at - name_time <= _MAX_WRITE_DURATION
+        return replace(_clamp_to_now(name_time, "name", warning, now=now), is_estimate=not is_confirmed)
 
     modified_at = min(evidence.modified_at, now)
     if name.partial_date is not None and not name.partial_date.matches(modified_at):

@@ -701,6 +701,7 @@ class AssessmentInput:
     ca_cluster_id: int | None = None
     live_api_servers: tuple[str, ...] = ()
     recovered_revision: int = 0
+    recovered_at: datetime | None = None
     is_for_existing_plan: bool = False
 
     def data_cluster_id(self, data: DataState) -> int | None:
@@ -709,6 +710,10 @@ class AssessmentInput:
     @property
     def snapshots(self) -> tuple[Snapshot, ...]:
         return self.catalog.value.snapshots if self.catalog.value else ()
+
+    @property
+    def specified_backup(self) -> Snapshot | None:
+        return next((snapshot for snapshot in self.snapshots if snapshot.summary.is_specified_backup), None)
 
     def find_misrecorded_members(
         self, cluster_id: int | None = None, *, settled: Collection[Member] = ()

@@ -16,6 +16,8 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot, SnapshotOrder
 _STEP = timedelta(microseconds=1)
 TIME_LABEL = "import.taken_at"
 """The label that records the source of an imported snapshot's timestamp."""
+ESTIMATED_TIME_LABEL = "import.time_estimated"
+"""The label of a snapshot whose timestamp is from a name without an exact time, and could not be confirmed."""
 _UPPER_BOUND_TIME_SOURCES = ("file", "present")
 
 

@@ -36,6 +36,8 @@ from etcd_dr.domain.snapshots.verification import (
     VerificationResult,
 )
 
+SPECIFIED_LABEL = "import.temporary"
+
 
 class VerificationSummary(NamedTuple):
     level: VerificationLevel
@@ -152,6 +154,11 @@ class SnapshotSummary(NamedTuple):
                 for verification in verifications
             ),
         )
+
+    @property
+    def is_specified_backup(self) -> bool:
+        """Whether this is the temporary copy of a backup that the user has specified by its path."""
+        return SPECIFIED_LABEL in self.labels
 
     @property
     def is_imported(self) -> bool:

@@ -22,12 +22,12 @@ from etcd_dr.domain.wal_replay.result import WalReplay
 from etcd_dr.errors import FileUnreadable, SnapshotDamaged, ToolFailed
 from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
 from etcd_dr.ports.context import Context
+from etcd_dr.workflows.external_backups.archives import UnwrappedMember
 from etcd_dr.workflows.external_backups.locations import BackupSource
 from etcd_dr.workflows.external_backups.unwrap import (
     MAX_PLAIN_BYTES,
     UnwrapDependencies,
     UnwrappedFile,
-    UnwrappedMember,
     choose_name_facts,
     unwrap_file,
 )

@@ -41,7 +41,7 @@ from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.manifest import Manifest, SourceFacts, StageFacts
-from etcd_dr.domain.snapshots.ordering import TIME_LABEL
+from etcd_dr.domain.snapshots.ordering import ESTIMATED_TIME_LABEL, TIME_LABEL
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.stream import TRAILER_BYTES
 from etcd_dr.domain.snapshots.verification import Verification, VerificationOrigin, VerificationResult
@@ -417,10 +417,7 @@ class FileImport:
 
     def _content_warnings(self, status: DatabaseStatus) -> Iterator[str]:
         if self.digests.appended:
-            yield (
-                "the file has no checksum, so only its structure was verified. A checksum was appended to the "
-                "stored copy"
-            )
+            yield "the file has no checksum, so only its structure was verified"
         for alarm in status.alarms:
             yield hint(
                 f"the snapshot contains a {alarm.kind} alarm, which stays active after a restore. To clear the alarm "
@@ -504,6 +501,7 @@ class FileImport:
                 "import.layers": ",".join(self.plain.layers),
                 TIME_LABEL: time.origin,
                 "import.trailer": "appended" if digests.appended else "original",
+                **({ESTIMATED_TIME_LABEL: "true"} if time.is_estimate else {}),
                 **({_REBUILT_LABEL: "true"} if request.is_rebuilt else {}),
                 **self._server_token_labels(),
             },

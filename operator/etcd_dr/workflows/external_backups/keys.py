@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterator
 from contextlib import suppress
@@ -12,8 +13,13 @@ from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile, permi
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import FileUnreadable
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.workflows.external_backups.archives import read_key_archive
 from etcd_dr.workflows.external_backups.data_directory import OpenBackup
 from etcd_dr.workflows.external_backups.locations import BackupDirectory, BackupLocation, BackupSource
+
+_KEY_ARCHIVE_NAME = re.compile(r"(?:pki|cert|kubernetes|k8s|ssl).*\.(?:tar(?:\.(?:gz|xz|bz2))?|tgz)$", re.IGNORECASE)
+_MAX_ARCHIVES = 3
+_MAX_ARCHIVE_BYTES = 16 << 20
 
 
 def describe_unused_keys(place: Path | BackupLocation, backup: OpenBackup, source: BackupSource) -> Iterator[str]:
@@ -30,6 +36,18 @@ def describe_unused_keys(place: Path | BackupLocation, backup: OpenBackup, sourc
         )
 
 
+def _read_separate_archive(backup: Path) -> BackupKeys | None:
+    """Return the keys from an archive such as `pki-DATE.tar.gz` next to the backup, the closest in time first."""
+    with suppress(OSError):
+        written_at = backup.stat().st_mtime
+        named = (path for path in backup.parent.iterdir() if path != backup and _KEY_ARCHIVE_NAME.search(path.name))
+        archives = [path for path in named if path.is_file() and path.stat().st_size <= _MAX_ARCHIVE_BYTES]
+        for path in sorted(archives, key=lambda path: abs(path.stat().st_mtime - written_at))[:_MAX_ARCHIVES]:
+            if (keys := read_key_archive(path)) is not None:
+                return BackupKeys(str(path), keys.files)
+    return None
+
+
 def read_local_keys(specified: Path, *, backup: Path) -> BackupKeys | None:
     """Return the keys in the directory that the user specified, or next to the file. Unreadable files are omitted."""
     root = specified if specified.is_dir() else backup.parent
@@ -40,7 +58,7 @@ def read_local_keys(specified: Path, *, backup: Path) -> BackupKeys | None:
             sizes |= {str(Path(folder, file.name)): file.size_bytes for file in BackupDirectory(root / folder).files}
     directory = find_key_directory(sizes, near=str(backup.relative_to(root)))
     if directory is None:
-        return None
+        return _read_separate_archive(backup)
     files = []
     for name, stored_name in directory.names.items():
         with suppress(OSError):

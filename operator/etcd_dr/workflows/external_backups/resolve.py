@@ -52,6 +52,7 @@ _MAX_IDENTIFIED = 100
 _MAX_EXAMINED = 32
 _MAX_UNRELATED_READS = 3
 _MAX_LISTED = 5
+_MAX_V2_DATABASE_BYTES = 32 << 20
 _POSSIBLE_BACKUPS = (BackupContent.DATABASE, None)
 _UNKNOWN_CONTENTS = (BackupContent.ENCRYPTED, BackupContent.UNSUPPORTED, BackupContent.UNREADABLE)
 
@@ -239,6 +240,8 @@ class _Resolver:
 
     def _examine(self, survey: _Survey, candidate: BackupCandidate) -> BackupContent | None:
         """Add a file to the survey. Return None if it is an intact backup, and otherwise its content."""
+        if candidate.is_member and _is_v2_backup(survey.location.source(candidate.name)):
+            return BackupContent.OTHER
         content = _identify(survey.location, candidate, self.dependencies)
         is_named = match_name(candidate.name) >= NameMatch.NEUTRAL
         if content in (BackupContent.TEXT, BackupContent.OTHER) and not is_named:
@@ -283,6 +286,16 @@ class _Resolver:
         return ExaminedBackup(
             candidate, status.current_revision, status.live_key_count or 0, frozenset(identity), data_time
         )
+
+
+def _is_v2_backup(member: BackupSource) -> bool:
+    """Return whether the database is the output of `etcdctl backup`, which is valid but has no `key` bucket."""
+    database = member.path / "snap/db"
+    with suppress(SnapshotDamaged, FileUnreadable, OSError):
+        if database.stat().st_size <= _MAX_V2_DATABASE_BYTES:
+            findings = boltdb.examine(database, live_keys=False).findings
+            return bool(findings) and all(finding.code == "bucket.missing" for finding in findings)
+    return False
 
 
 def _has_keys(database: Path) -> bool:

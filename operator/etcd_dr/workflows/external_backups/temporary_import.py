@@ -21,6 +21,7 @@ from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, server_from_path
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.summary import SPECIFIED_LABEL
 from etcd_dr.errors import TimeUnknown
 from etcd_dr.ports.files import GatheredFiles
 from etcd_dr.workflows.control_plane_files import store_control_plane_files
@@ -64,7 +65,7 @@ def import_temporarily(
             shlex.quote(source.name),
             backup.plain.changed_at,
             backup.plain,
-            replace(request, is_rebuilt=backup.is_rebuilt),
+            replace(request, is_rebuilt=backup.is_rebuilt, labels={SPECIFIED_LABEL: "true"}),
             Catalog(dependencies.archive.cluster, ()),
             dependencies,
             keys=keys,
@@ -82,8 +83,8 @@ class _TemporaryImport(FileImport):
             time = determine_imported_time(clues, self.catalog, now=now)
         except TimeUnknown:
             time = ImportedTime(min(clues.modified_at, now), "file")
-        # The plan explains a modification time, and the time of the data needs no explanation.
-        return replace(time, warnings=()) if time.origin in ("file", "database") else time
+        # The plan explains any time that it cannot rely on.
+        return replace(time, warnings=()) if time.origin != "present" else time
 
     def build_manifest(
         self, snapshot_id: SnapshotId, time: ImportedTime, status: DatabaseStatus, copy: StoredCopy, *, seconds: float

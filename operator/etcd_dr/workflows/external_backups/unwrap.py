@@ -4,7 +4,7 @@
   0600). A size limit protects against decompression bombs.
 - An archive must contain either a single file, as k3s and RKE2 backups do, or several files of which exactly one is a
   database. Otherwise, the caller must select an entry. On request, the archive of a member's data directory also
-  provides the WAL. An entry's name is never used as a path on this machine.
+  provides the WAL.
 - The modification time in an archive or gzip header is also read, because it is more reliable than the date of a file
   that may have been copied.
 """
@@ -15,23 +15,18 @@ import os
 import posixpath
 import shlex
 import stat
-import tarfile
-import zipfile
-import zlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from functools import partial
 from io import BytesIO
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Protocol
+from typing import IO, Protocol
 
 from etcd_dr import boltdb
 from etcd_dr.domain.backup_names import FIRST_ETCD_RELEASE, ParsedBackupName, parse_backup_name
 from etcd_dr.domain.database import Damage
 from etcd_dr.domain.external_backups.candidates import find_candidates
-from etcd_dr.domain.external_backups.classification import NameMatch, match_name
 from etcd_dr.domain.external_backups.file_kind import (
     HEAD_BYTES,
     TAIL_BYTES,
@@ -41,10 +36,9 @@ from etcd_dr.domain.external_backups.file_kind import (
     InspectedFile,
     detect_file_kind,
 )
-from etcd_dr.domain.external_backups.key_directory import BackupKeys, find_key_directory
+from etcd_dr.domain.external_backups.key_directory import BackupKeys
 from etcd_dr.domain.external_backups.padding import check_padding
 from etcd_dr.domain.external_backups.scan_plan import ListedBackupFile
-from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
 from etcd_dr.domain.snapshots.manifest import NO_TRAILER, StageFacts
 from etcd_dr.domain.text import escape_unprintable, format_count
 from etcd_dr.errors import FileUnreadable, SnapshotDamaged, UnsupportedFormat
@@ -52,9 +46,20 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import ScratchFile, ScratchSpace
-
-if TYPE_CHECKING:
-    from etcd_dr.workflows.wal_replay.member_log import MemberLog
+from etcd_dr.workflows.external_backups.archives import (
+    ARCHIVE_ERRORS,
+    PackedFile,
+    UnwrappedMember,
+    byte_range_stage,
+    is_member_database,
+    kind_of,
+    list_entries,
+    may_be_backup,
+    open_archive,
+    read_entry,
+    read_keys,
+    select_entries,
+)
 
 MAX_LAYERS = 4
 _MAX_ARCHIVE_FILES = 1000
@@ -63,7 +68,6 @@ MAX_PLAIN_BYTES = 64 << 30
 
 _CHUNK_BYTES = 1 << 20
 _MAX_LISTED_ENTRIES = 5
-_ARCHIVE_ERRORS = (zipfile.BadZipFile, tarfile.TarError, zlib.error, EOFError, NotImplementedError)
 
 
 class UnwrapDependencies(Protocol):
@@ -87,15 +91,6 @@ class _SeveralBackups(Exception):
 def entries_to_choose_from(error: UnsupportedFormat) -> Sequence[ListedBackupFile]:
     """Return the files of an archive's backups, if `unwrap_file` has failed because there are several."""
     return error.__cause__.files if isinstance(error.__cause__, _SeveralBackups) else ()
-
-
-@dataclass(frozen=True, slots=True)
-class UnwrappedMember:
-    """The other files of a member's data directory. `changed_at` is the modification time of its newest file."""
-
-    log: MemberLog
-    has_database: bool
-    changed_at: datetime
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,123 +215,16 @@ def _chunks(file: IO[bytes]) -> Iterator[bytes]:
         yield chunk
 
 
-@dataclass(frozen=True, slots=True)
-class _PackedFile:
-    """Metadata for an archived or compressed file.
-
-    `stage` describes how to extract the file from a stream. It is None if the file cannot be streamed, such as a sparse
-    file in a tar archive.
-    """
-
-    name: str = ""
-    changed_at: datetime | None = None
-    size_bytes: int = 0
-    open: Callable[[], IO[bytes] | None] = lambda: None
-    """Opens the archive entry, or returns None if it is encrypted or uses an unsupported compression method."""
-    stage: StageFacts | None = None
-    is_encrypted: bool = False
-    member: UnwrappedMember | None = None
-
-    @property
-    def relative_name(self) -> str:
-        return posixpath.normpath(self.name).lstrip("/")
-
-
-def _byte_range_stage(layer: str, start: int, size_bytes: int, **parameters: str) -> StageFacts:
-    return StageFacts(name=layer, parameters={"start": start, "bytes": size_bytes, **parameters})
-
-
-def _gzip_header(path: Path) -> _PackedFile:
+def _gzip_header(path: Path) -> PackedFile:
     """Return the original file name and modification time from a gzip header (RFC 1952, section 2.3)."""
     with path.open("rb") as file:
         head = file.read(300)
     has_name = head[3] & 0x0C == 0x08  # FNAME is set and FEXTRA is not
     mtime = int.from_bytes(head[4:8], "little")
-    return _PackedFile(
+    return PackedFile(
         head[10:].partition(b"\0")[0].decode("utf-8", "replace") if has_name else "",
         datetime.fromtimestamp(mtime, UTC),
     )
-
-
-def _zip_entries(archive: zipfile.ZipFile, path: Path) -> list[_PackedFile]:
-    entries = []
-    for entry in archive.infolist():
-        is_supported = not entry.flag_bits & 1 and entry.compress_type in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED)
-        try:
-            changed_at = datetime(*entry.date_time, tzinfo=UTC)
-        except ValueError:
-            changed_at = None
-        if not entry.is_dir():
-            open_ = partial(archive.open, entry) if is_supported else _PackedFile().open
-            stage = _zip_entry_stage(path, entry) if is_supported else None
-            is_encrypted = bool(entry.flag_bits & 1)
-            entries.append(_PackedFile(entry.filename, changed_at, entry.file_size, open_, stage, is_encrypted))
-    return entries
-
-
-def _zip_entry_stage(path: Path, entry: zipfile.ZipInfo) -> StageFacts:
-    """Locate a zip entry's data, which follows the local header and its two variable-length fields."""
-    with path.open("rb") as file:
-        file.seek(entry.header_offset)
-        header = file.read(30)
-    start = entry.header_offset + 30 + int.from_bytes(header[26:28], "little") + int.from_bytes(header[28:30], "little")
-    method = "stored" if entry.compress_type == zipfile.ZIP_STORED else "deflate"
-    return _byte_range_stage("zip", start, entry.compress_size, method=method)
-
-
-def _tar_entries(archive: tarfile.TarFile) -> list[_PackedFile]:
-    return [
-        _PackedFile(
-            entry.name,
-            _to_datetime(entry.mtime),
-            entry.size,
-            partial(archive.extractfile, entry),
-            None if entry.issparse() else _byte_range_stage("tar", entry.offset_data, entry.size),
-        )
-        for entry in archive
-        if entry.isfile()
-    ]
-
-
-@contextmanager
-def _open_archive(path: Path, layer: FileFormat) -> Iterator[list[_PackedFile]]:
-    if layer is FileFormat.ZIP:
-        with zipfile.ZipFile(path) as zip_archive:
-            yield _zip_entries(zip_archive, path)
-    else:
-        with tarfile.open(path, "r:") as tar_archive:
-            yield _tar_entries(tar_archive)
-
-
-def _read_entry(path: Path, layer: FileFormat, name: str, *, limit_bytes: int) -> Iterator[bytes]:
-    try:
-        with _open_archive(path, layer) as files:
-            packed = {entry.name: entry for entry in files}[name]
-            if packed.size_bytes > limit_bytes:
-                problem = f"it is larger than {limit_bytes} bytes"
-            elif (file := packed.open()) is None:
-                problem = "it is encrypted or uses an unsupported compression method"
-            else:
-                with file:
-                    yield from iter(partial(file.read, 1 << 20), b"")
-                return
-    except (*_ARCHIVE_ERRORS, OSError) as error:
-        problem = str(error)
-    raise FileUnreadable(f"cannot read the archive entry: {problem}", subject=name)
-
-
-def _to_datetime(seconds: float) -> datetime | None:
-    try:
-        return datetime.fromtimestamp(seconds, UTC)
-    except (ValueError, OverflowError, OSError):
-        return None
-
-
-def _kind_of(packed: _PackedFile) -> FileKind | None:
-    if (file := packed.open()) is None:
-        return None
-    with file:
-        return detect_file_kind(head=file.read(HEAD_BYTES), tail=b"", size_bytes=packed.size_bytes)
 
 
 @contextmanager
@@ -365,50 +253,11 @@ def _translate_read_errors(name: str, path: Path) -> Iterator[None]:
         ) from error
 
 
-def _select_entries(files: Sequence[_PackedFile], entry: str) -> list[_PackedFile]:
-    """Return the file or the directory `entry`. A member also gets the WAL from a separate directory (--wal-dir)."""
-    if entry == ".":  # The member is at the root of the archive.
-        return [file for file in files if file.relative_name.startswith(("snap/", "wal/"))]
-    selected = [file for file in files if f"{file.relative_name}/".startswith(f"{entry}/")]
-    databases = [file for file in files if _is_member_database(file)]
-    if len(databases) == 1 and databases[0] in selected:
-        selected += (file for file in files if file.name.endswith(".wal") and file not in selected)
-    return selected
-
-
-def _list_entries(entries: Sequence[_PackedFile]) -> list[ListedBackupFile]:
-    return [
-        ListedBackupFile(entry.relative_name, entry.size_bytes, entry.changed_at or FIRST_ETCD_RELEASE)
-        for entry in entries
-    ]
-
-
 def _extract_hint(layer: FileFormat) -> str:
     return hint(
         "Extract the archive, then specify the database file or the data directory:",
         ShellCommand("unzip FILE" if layer is FileFormat.ZIP else "tar --extract --file FILE"),
     )
-
-
-def _is_member_database(file: _PackedFile) -> bool:
-    return f"/{file.name}".endswith("/snap/db")
-
-
-def _may_be_backup(file: _PackedFile) -> bool:
-    return file.name.endswith((".wal", ".snap")) or match_name(file.name) >= NameMatch.KEYWORD
-
-
-def _read_keys(files: Sequence[_PackedFile], *, near: _PackedFile) -> BackupKeys | None:
-    by_name = {file.relative_name: file for file in files}
-    directory = find_key_directory({name: file.size_bytes for name, file in by_name.items()}, near=near.relative_name)
-    if directory is None:
-        return None
-    keys = []
-    for name, stored_name in directory.names.items():
-        if (file := by_name[name].open()) is not None:
-            with file:
-                keys.append(ControlPlaneFile(stored_name, 0o644 if name.endswith(".crt") else 0o600, file.read()))
-    return BackupKeys(f"{directory.directory or '.'} in the archive", tuple(keys))
 
 
 @dataclass(slots=True)
@@ -441,7 +290,7 @@ class _Unwrapper:
                 kind = FileKind(FileFormat.PADDED, "an etcd snapshot with trailing padding")
             return kind, file_stat.st_size, datetime.fromtimestamp(file_stat.st_mtime, UTC)
 
-    def decode_layer(self, path: Path, kind: FileKind, scratch: ScratchFile) -> _PackedFile:
+    def decode_layer(self, path: Path, kind: FileKind, scratch: ScratchFile) -> PackedFile:
         layer = kind.format
         if layer in (FileFormat.ZIP, FileFormat.TAR):
             return self._unpack(path, layer, scratch)
@@ -449,7 +298,7 @@ class _Unwrapper:
             data_end = boltdb.padded_end(path) if layer is FileFormat.PADDED else kind.end
             end = path.stat().st_size if data_end is None else data_end
             self._copy_range(path, kind.start, end, scratch)
-            return _PackedFile(stage=_byte_range_stage(layer.value, kind.start, end - kind.start))
+            return PackedFile(stage=byte_range_stage(layer.value, kind.start, end - kind.start))
         with self.dependencies.context.phase(f"decoding {layer.value}", total_bytes=path.stat().st_size):
             self.dependencies.decoder.decode(
                 read_chunks(path, name=self.name, context=self.dependencies.context),
@@ -458,7 +307,7 @@ class _Unwrapper:
                 subject=self.name,
                 limit_bytes=self.limit_bytes,
             )
-        packed = _gzip_header(path) if layer is FileFormat.GZIP else _PackedFile()
+        packed = _gzip_header(path) if layer is FileFormat.GZIP else PackedFile()
         return replace(packed, stage=StageFacts(name=layer.value))
 
     def _copy_range(self, path: Path, start: int, end: int, scratch: ScratchFile) -> None:
@@ -468,15 +317,15 @@ class _Unwrapper:
                 scratch.append(chunk[max(0, start - offset) : max(0, end - offset)])
                 offset += len(chunk)
 
-    def _unpack(self, path: Path, layer: FileFormat, scratch: ScratchFile) -> _PackedFile:
+    def _unpack(self, path: Path, layer: FileFormat, scratch: ScratchFile) -> PackedFile:
         kind = f"{layer.value} archive"
         try:
-            with _translate_read_errors(self.name, path), _open_archive(path, layer) as all_files:
+            with _translate_read_errors(self.name, path), open_archive(path, layer) as all_files:
                 files = self._narrow(all_files)
                 member = self._choose_member(files, path, layer) if self.with_member else None
                 packed = member or self._choose_entry(files, layer, total=len(all_files))
                 if self.with_member:
-                    self.keys = _read_keys(all_files, near=packed) or self.keys
+                    self.keys = read_keys(all_files, near=packed) or self.keys
                 if (file := packed.open()) is None:
                     raise UnsupportedFormat(
                         f"the {kind} "
@@ -492,7 +341,7 @@ class _Unwrapper:
                     # The reader stops at the declared size, and checks the CRC-32 of a zip entry.
                     for chunk in self.dependencies.context.track_chunks(_chunks(file)):
                         scratch.append(chunk)
-        except _ARCHIVE_ERRORS as error:
+        except ARCHIVE_ERRORS as error:
             raise SnapshotDamaged(
                 f"the {kind} is corrupt: {error}",
                 subject=self.name,
@@ -500,14 +349,14 @@ class _Unwrapper:
             ) from error
         return packed
 
-    def _narrow(self, files: Sequence[_PackedFile]) -> Sequence[_PackedFile]:
+    def _narrow(self, files: Sequence[PackedFile]) -> Sequence[PackedFile]:
         """Return the entries to consider. In a large archive, only those with the name of a backup are read."""
-        if self.entry and (selected := _select_entries(files, self.entry)):
+        if self.entry and (selected := select_entries(files, self.entry)):
             self.entry = ""
             files = selected
-        return files if len(files) <= _MAX_ARCHIVE_FILES else list(filter(_may_be_backup, files))
+        return files if len(files) <= _MAX_ARCHIVE_FILES else list(filter(may_be_backup, files))
 
-    def _choose_member(self, files: Sequence[_PackedFile], path: Path, layer: FileFormat) -> _PackedFile | None:
+    def _choose_member(self, files: Sequence[PackedFile], path: Path, layer: FileFormat) -> PackedFile | None:
         """Return a member's database with its WAL, unless the archive has no member or also has another database."""
         # Imported here, so that `snapshot status FILE` does not load the WAL parser.
         from etcd_dr.workflows.wal_replay.member_log import (  # noqa: PLC0415
@@ -521,31 +370,31 @@ class _Unwrapper:
             return None
         # etcd keeps temporary databases next to its own, during a defragmentation or the transfer of a snapshot.
         snap_dir = posixpath.dirname(member.database) if member.database is not None else None
-        others = (_kind_of(entry) for entry in files if posixpath.dirname(entry.name) != snap_dir)
+        others = (kind_of(entry) for entry in files if posixpath.dirname(entry.name) != snap_dir)
         if any(kind is not None and kind.is_database for kind in others):
             return None
-        database = by_name[member.database] if member.database is not None else _PackedFile(open=BytesIO)
+        database = by_name[member.database] if member.database is not None else PackedFile(open=BytesIO)
         own_files = [database, *(by_name[name] for name in member.log.values())]
         self._check_size(sum(entry.size_bytes for entry in own_files))
         times = (entry.changed_at for entry in own_files if entry.changed_at and entry.changed_at >= FIRST_ETCD_RELEASE)
         changed_at = max(times, default=datetime.max.replace(tzinfo=UTC))
 
         log = MemberLog(
-            list(member.log), lambda name: _read_entry(path, layer, member.log[name], limit_bytes=MAX_WAL_FILE_BYTES)
+            list(member.log), lambda name: read_entry(path, layer, member.log[name], limit_bytes=MAX_WAL_FILE_BYTES)
         )
         return replace(database, member=UnwrappedMember(log, member.database is not None, changed_at))
 
-    def _choose_entry(self, files: Sequence[_PackedFile], layer: FileFormat, *, total: int) -> _PackedFile:
+    def _choose_entry(self, files: Sequence[PackedFile], layer: FileFormat, *, total: int) -> PackedFile:
         chosen = files
         if 1 < len(files) <= _MAX_ARCHIVE_FILES:
-            kinds = [(entry, _kind_of(entry)) for entry in files]
+            kinds = [(entry, kind_of(entry)) for entry in files]
             # A member's destroyed database counts too. Otherwise, an older backup next to it would be used silently.
             databases = [
-                entry for entry, kind in kinds if (kind is not None and kind.is_database) or _is_member_database(entry)
+                entry for entry, kind in kinds if (kind is not None and kind.is_database) or is_member_database(entry)
             ]
             layers = [entry for entry, kind in kinds if kind is not None and kind.is_layer]
             chosen = databases or layers
-            listed = _list_entries([*chosen, *(entry for entry in files if entry.name.endswith(".wal"))])
+            listed = list_entries([*chosen, *(entry for entry in files if entry.name.endswith(".wal"))])
             if len(backups := find_candidates(listed)) > 1:
                 names = ", ".join(escape_unprintable(backup.name) for backup in backups[:_MAX_LISTED_ENTRIES])
                 raise UnsupportedFormat(

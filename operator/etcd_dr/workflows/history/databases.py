@@ -28,10 +28,10 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.etcd import DatabaseHistory, EtcdConnector
 from etcd_dr.ports.files import ScratchSpace
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.external_backups.archives import UnwrappedMember
 from etcd_dr.workflows.external_backups.locations import BackupSource
 from etcd_dr.workflows.external_backups.unwrap import (
     UnwrapDependencies,
-    UnwrappedMember,
     entries_to_choose_from,
     unwrap_file,
 )

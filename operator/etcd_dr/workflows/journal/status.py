@@ -11,6 +11,7 @@ from datetime import datetime, timedelta
 
 from etcd_dr.domain.clock_skew import time_since
 from etcd_dr.domain.members.observation import ProbeResult
+from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.execution.journal import (
     JournalProgress,
     RecoveryLock,
@@ -41,6 +42,8 @@ REPORTING_PERIOD = timedelta(days=1)
 _MAX_RECENT_RECOVERIES = 3
 _MAX_SEARCHED_RECOVERIES = 10
 _MAX_JOURNAL_ENTRIES = 2_000
+
+_RECENT = timedelta(days=1)
 
 
 def select_recovery_id(journal: JournalStore, id_prefix: str | None, *, lock: RecoveryLock | None = None) -> str | None:
@@ -79,6 +82,19 @@ def select_recovery_id(journal: JournalStore, id_prefix: str | None, *, lock: Re
         subject=journal.location,
         next_step=hint("Specify a recovery ID. To list the recoveries, run:", ShellCommand("etcd-dr recover status")),
     )
+
+
+def find_interrupted_restore(journal: JournalStore, *, now: datetime) -> RecoveryLock | None:
+    """Return what the lock would be if a recent, unfinished restore had had a store in which to keep it.
+
+    An older journal is ignored, because its cluster has probably been recovered in another way.
+    """
+    for recovery_id in reversed(unfinished_recovery_ids(journal)):
+        plan = journal.plan(recovery_id)
+        entries = journal.entries(recovery_id)
+        if plan is not None and plan.method is RecoveryMethod.RESTORE and entries and now - entries[-1].at < _RECENT:
+            return RecoveryLock(recovery_id=recovery_id, by=plan.made_by, place=journal.location, since=entries[0].at)
+    return None
 
 
 def unfinished_recovery_ids(journal: JournalStore) -> list[str]:

@@ -32,7 +32,7 @@ from etcd_dr.workflows.dependencies import ensure_configured
 from etcd_dr.workflows.external_backups.scan import BackupScanRequest, scan_until_verified
 from etcd_dr.workflows.external_backups.store import ExternalBackupStore
 from etcd_dr.workflows.journal.lock import read_lock
-from etcd_dr.workflows.journal.status import select_recovery_id
+from etcd_dr.workflows.journal.status import find_interrupted_restore, select_recovery_id
 from etcd_dr.workflows.nodes.absent_machines import AbsentMachines
 from etcd_dr.workflows.nodes.compare import RestoreEnvironment
 from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult, AssessPorts, assess_cluster
@@ -221,7 +221,9 @@ class RecoverySession:
         """Return the lock of an unfinished recovery, or None if there is no lock or the store cannot be read."""
         archive = self.shared_archive
         try:
-            return read_lock(archive, include_leftover=include_leftover) if archive is not None else None
+            if archive is None:
+                return find_interrupted_restore(self.journal(), now=self.context.clock.now())
+            return read_lock(archive, include_leftover=include_leftover)
         except EtcdDrError:
             return None  # a recovery reports the error when it tries to acquire the lock
 

@@ -10,7 +10,7 @@ from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, RevisionRegression
 from etcd_dr.domain.recovery.data_loss.later_writes import LaterWrites, describe_unusable_wal
-from etcd_dr.domain.snapshots.ordering import is_time_upper_bound
+from etcd_dr.domain.snapshots.ordering import ESTIMATED_TIME_LABEL, is_time_upper_bound
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_duration, format_timestamp, singular_or_plural
@@ -71,6 +71,8 @@ def explain_unknown_age(assessment: Assessment, snapshot: Snapshot, snapshots: S
     timestamp = format_timestamp(snapshot.taken_at)
     if is_time_upper_bound(snapshot):
         return f"because its timestamp ({timestamp}) shows only when the file was written or copied"
+    if ESTIMATED_TIME_LABEL in snapshot.summary.labels:
+        return f"because its timestamp ({timestamp}) is from a name that has no time zone or no time of day"
     if source := _find_newer_data_before(assessment, snapshot, snapshots):
         return f"because {source} already had a higher revision at the snapshot's timestamp ({timestamp})"
     return ""

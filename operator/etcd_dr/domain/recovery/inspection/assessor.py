@@ -155,7 +155,7 @@ def assess(inputs: AssessmentInput) -> Assessment:
         data_problem = regression.reason
     else:
         data_problem = (
-            describe_hidden_data(assessment)
+            describe_hidden_data(assessment, inputs.specified_backup)
             or _describe_disputed_data(members)
             or find_history_conflict(inputs, assessment)
         )
@@ -401,7 +401,8 @@ def _deleted_files_advice(members: Sequence[MemberAssessment]) -> Iterator[str]:
 def _last_alive_at(inputs: AssessmentInput, members: Sequence[MemberAssessment]) -> datetime | None:
     write_times = [m.written_at for m in members if m.written_at is not None]
     snapshot_times = [s.taken_at for s in inputs.snapshots if s.summary.source_kind != "import"]
-    latest = max((at for at in (*write_times, *snapshot_times) if not is_in_future(at, now=inputs.at)), default=None)
+    times = filter(None, (*write_times, *snapshot_times, inputs.recovered_at))
+    latest = max((at for at in times if not is_in_future(at, now=inputs.at)), default=None)
     return None if latest is None else min(latest, inputs.at)
 
 

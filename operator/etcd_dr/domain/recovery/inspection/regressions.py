@@ -26,7 +26,7 @@ import re
 import shlex
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
 from etcd_dr.domain.cluster import INITIAL_REVISION, format_etcd_id, quorum_size
@@ -37,12 +37,13 @@ from etcd_dr.domain.health.leftovers import (
     compare_leftovers,
     describe_missing_data,
     format_offers,
+    list_leftovers,
     missing_leftovers,
 )
 from etcd_dr.domain.members.cluster_view import ClusterView, status_of
 from etcd_dr.domain.members.quorum import evaluate_quorum
 from etcd_dr.domain.nodes.etcd import DataState
-from etcd_dr.domain.nodes.leftover_data import DatabaseOutline
+from etcd_dr.domain.nodes.leftover_data import DatabaseOutline, LeftoverData
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     AssessmentInput,
@@ -54,12 +55,16 @@ from etcd_dr.domain.recovery.assessment import (
 )
 from etcd_dr.domain.recovery.inspection.platform import AssessmentRules
 from etcd_dr.domain.recovery.inspection.shared_history import compare_with_snapshot
+from etcd_dr.domain.recovery.inspection.store_ownership import observed_members
 from etcd_dr.domain.snapshots.live_loss import is_from_reset_cluster
+from etcd_dr.domain.snapshots.machines import MachineMatch, match_machines
 from etcd_dr.domain.snapshots.revision_bump import highest_logged, revision_of, written_range
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.hints import ShellCommand, combine_problems, hint, problem_advice, problem_summary
 
+_MEMBER_WRITE_SPREAD = timedelta(minutes=1)
+"""The files of one member have slightly different times, so a directory can seem newer than its own data."""
 # Does not match the suffix "-abandoned", which marks new data from an aborted recovery rather than old data.
 _ASIDE_SUFFIX_PATTERN = re.compile(r"\.etcd-dr-((\d{8}T\d{6}Z)-\w+)$")
 
@@ -69,7 +74,11 @@ def find_regression(evidence: AssessmentInput, assessment: Assessment) -> Revisi
     offers = find_replaced_leftovers(assessment)
     regression = _find_revision_regression(evidence, assessment)
     if regression is None:
-        return _find_leftover_regression(evidence, assessment, offers) or _find_moved_data_regression(assessment)
+        return (
+            _find_leftover_regression(evidence, assessment, offers)
+            or _find_moved_data_regression(assessment)
+            or _find_backup_regression(evidence, assessment)
+        )
     if not offers:
         return regression
     listing = format_offers(offers, now=assessment.assessed_at, replaces_cluster=True)
@@ -107,6 +116,40 @@ def _find_leftover_regression(
         loss_description=f"all data in {', '.join(offer.label for offer in missing_leftovers(offers))}",
         new_revisions=_written_since_start(_newest(_available_members(assessment))),
     )
+
+
+def _find_backup_regression(evidence: AssessmentInput, assessment: Assessment) -> RevisionRegression | None:
+    """Compare the cluster with a backup that the user has specified. It has no cluster ID, but it lists its members."""
+    backup = evidence.specified_backup
+    if backup is None or assessment.quorum not in (QuorumStatus.HELD, QuorumStatus.MAY_RETURN):
+        return None
+    members = observed_members(evidence.inspections, evidence.observation)
+    lacking = [
+        member for member in _available_members(assessment) if _lacks(member, _CommittedWrite(revision_of(backup)))
+    ]
+    if match_machines(backup.manifest.topology, members) < MachineMatch.PEER_URL or not _can_serve_alone(
+        assessment, lacking
+    ):
+        return None
+    newest = _newest(lacking)
+    return RevisionRegression(
+        f"the cluster (revision {newest.revision}) is missing the data in the backup (revision {revision_of(backup)})",
+        loss_description=f"the cluster is already missing the data in the backup (revision {revision_of(backup)})",
+        new_revisions=_written_since_start(newest),
+        advice="The cluster was bootstrapped again with empty data, or restored from an older backup.",
+    )
+
+
+def find_newer_directories(assessment: Assessment, backup: Snapshot) -> list[LeftoverOffer]:
+    """Return the member directories on the nodes that may have newer data than a backup."""
+
+    def may_be_newer(data: LeftoverData) -> bool:
+        if data.outline is not None:
+            return data.outline.revision > revision_of(backup)
+        return data.written_at > backup.taken_at + _MEMBER_WRITE_SPREAD
+
+    directories = (offer for offer in list_leftovers(assessment.node_reports) if offer.data.is_directory)
+    return [offer for offer in directories if not offer.data.is_from_recovery and may_be_newer(offer.data)]
 
 
 def _find_revision_regression(evidence: AssessmentInput, assessment: Assessment) -> RevisionRegression | None:
@@ -452,14 +495,15 @@ def _find_moved_data_regression(assessment: Assessment) -> RevisionRegression | 
     )
 
 
-def describe_hidden_data(assessment: Assessment) -> str:
+def describe_hidden_data(assessment: Assessment, backup: Snapshot | None) -> str:
+    """If the user has specified `backup`, the restore compares it with moved directories instead."""
     is_needed = assessment.quorum in (QuorumStatus.LOST_FOR_GOOD, QuorumStatus.CANNOT_TELL)
-    return combine_problems(_hidden_data_problems(assessment)) if is_needed else ""
+    return combine_problems(_hidden_data_problems(assessment, has_backup=backup is not None)) if is_needed else ""
 
 
-def _hidden_data_problems(assessment: Assessment) -> Iterator[str]:
+def _hidden_data_problems(assessment: Assessment, *, has_backup: bool) -> Iterator[str]:
     wiped = [(m, m.data) for m in assessment.members if m.verdict is MemberVerdict.WIPED and m.data is not None]
-    if move_hints := [_move_back_hint(m.node, data) for m, data in wiped if data.moved_manually]:
+    if move_hints := [_move_back_hint(m.node, data) for m, data in wiped if data.moved_manually and not has_backup]:
         yield (
             hint(
                 "member data was moved out of the data directory",

@@ -30,7 +30,7 @@ from etcd_dr.domain.recovery.planning.old_members import describe_unstoppable_me
 from etcd_dr.domain.recovery.planning.planner import build_no_method_error
 from etcd_dr.domain.recovery.planning.source_choice import replay_problem
 from etcd_dr.domain.recovery.planning.start_and_repair import describe_unbindable_members
-from etcd_dr.domain.snapshots.selection import AtTime, Selector, parse_selector, parse_time_selector
+from etcd_dr.domain.snapshots.selection import AtTime, ById, Selector, parse_selector, parse_time_selector
 from etcd_dr.errors import NodeUnreachable, NothingPossible
 from etcd_dr.hints import ShellCommand, format_flags, hint, problem_advice, problem_summary
 
@@ -125,7 +125,7 @@ def raise_if_no_recovery_is_needed(
 ) -> None:
     recommended = recommended_candidate(candidates)
     if recommended is not None and recommended.method is RecoveryMethod.NOTHING and not options.allow_data_loss:
-        raise _has_quorum_error(assessment, "the cluster has quorum and needs no recovery", command)
+        raise _has_quorum_error(assessment, "the cluster has quorum and needs no recovery", options, command)
 
 
 def raise_if_address_is_lost(assessment: Assessment) -> None:
@@ -147,7 +147,7 @@ def raise_if_restore_is_blocked(
 ) -> None:
     if candidate.is_possible:
         if is_serving_without_data_loss(assessment) and not options.allow_data_loss:
-            raise _has_quorum_error(assessment, "the cluster has quorum", command)
+            raise _has_quorum_error(assessment, "the cluster has quorum", options, command)
         return
     uninspected = [member for member in assessment.members if member.report is None]
     has_nodes = assessment.server is None and any(member.node for member in assessment.members)
@@ -185,14 +185,15 @@ def unattended_recovery_hint(plan_flags: str) -> str:
     )
 
 
-def _has_quorum_error(assessment: Assessment, state: str, command: str) -> NothingPossible:
+def _has_quorum_error(assessment: Assessment, state: str, options: PlanOptions, command: str) -> NothingPossible:
+    source = f"--from {options.selector.text}" if isinstance(options.selector, ById) else "--before-deletion"
     partial_restore = hint(
-        "To restore only deleted keys, run:", ShellCommand("etcd-dr keys restore --prefix PREFIX --before-deletion")
+        "To restore only deleted keys, run:", ShellCommand(f"etcd-dr keys restore --prefix PREFIX {source}")
     )
     if assessment.kubernetes.has_data or load_advice(assessment.platform).distribution:
         partial_restore = hint(
             "To restore only a deleted namespace, run:",
-            ShellCommand("etcd-dr objects restore -n NAMESPACE --before-deletion"),
+            ShellCommand(f"etcd-dr objects restore -n NAMESPACE {source}"),
         )
     return NothingPossible(
         f"{state}. A restore would discard every write after the restore point",

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from etcd_dr.domain.clients.summary import MANUAL
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
+from etcd_dr.domain.health.leftovers import format_offers
 from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import (
@@ -47,6 +48,7 @@ from etcd_dr.domain.recovery.data_loss.losses import (
 )
 from etcd_dr.domain.recovery.data_loss.rebuild_loss import rebuild_loss
 from etcd_dr.domain.recovery.inspection.platform import format_command
+from etcd_dr.domain.recovery.inspection.regressions import find_newer_directories
 from etcd_dr.domain.recovery.planning.etcd_versions import (
     VersionCompatibility,
     check_restore_tools,
@@ -75,7 +77,7 @@ from etcd_dr.domain.recovery.planning.source_choice import (
 )
 from etcd_dr.domain.snapshots.ordering import is_time_upper_bound
 from etcd_dr.domain.snapshots.revision_bump import revision_of, revisions_per_second
-from etcd_dr.domain.snapshots.selection import AtRevision, AtTime
+from etcd_dr.domain.snapshots.selection import AtRevision, AtTime, ById
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_timestamp
 from etcd_dr.hints import ShellCommand, hint
@@ -342,7 +344,7 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
     options = situation.options
     rules = _rules(situation)
     snapshot = choice.snapshot
-    is_rollback = isinstance(options.selector, AtTime | AtRevision) or options.match_snapshot_version
+    is_rollback = isinstance(options.selector, AtTime | AtRevision | ById) or options.match_snapshot_version
     old_cluster_preconditions = _check_old_cluster(
         assessment, allow_data_loss=options.allow_data_loss, is_rollback=is_rollback
     )
@@ -367,6 +369,7 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
         old_cluster_preconditions
         + choice.preconditions
         + _confirm_unreplayed_members(survivors, options)
+        + _confirm_newer_directories(assessment, snapshot, options)
         + _check_preconditions(situation, compatibility, source_bytes=size_bytes)
     )
     selector_flags = format_restore_point_flags(options.selector, str(snapshot.id), restore_point)
@@ -432,6 +435,20 @@ def _confirm_unreplayed_members(survivors: SurvivorChoice, options: PlanOptions)
     return NO_PRECONDITIONS
 
 
+def _confirm_newer_directories(assessment: Assessment, snapshot: Snapshot, options: PlanOptions) -> Preconditions:
+    """Require consent to restore a specified backup although a renamed directory may have newer data."""
+    is_relevant = snapshot.summary.is_specified_backup and not assessment.has_source and not options.allow_data_loss
+    if not is_relevant or not (newer := find_newer_directories(assessment, snapshot)):
+        return NO_PRECONDITIONS
+    return Preconditions.require_flags(
+        "--allow-data-loss",
+        hint(
+            f"{newer[0].label} may have newer data than the backup (revision {revision_of(snapshot)})",
+            format_offers(newer, now=assessment.assessed_at),
+        ),
+    )
+
+
 def _restore_loss(situation: RecoverySituation, choice: SnapshotChoice, snapshot: Snapshot, later: LaterWrites) -> Loss:
     assessment = situation.assessment
     regression = situation.assessment.regression
@@ -464,7 +481,7 @@ def _discard_warning(assessment: Assessment, *, is_rollback: bool = False) -> st
 def _check_old_cluster(assessment: Assessment, *, allow_data_loss: bool, is_rollback: bool = False) -> Preconditions:
     """Return the preconditions for replacing a cluster that has quorum or might regain it.
 
-    `is_rollback` is true when restoring to a specific time, revision or version. This deliberately discards later
+    `is_rollback` is true when restoring to a specific snapshot, time, revision or version. This deliberately discards later
     writes, so `--allow-data-loss` is accepted even if the members could simply be restarted.
     """
     if assessment.access_problem:

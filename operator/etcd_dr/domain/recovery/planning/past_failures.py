@@ -61,12 +61,14 @@ class PastRecovery:
     is_finished: bool
     failure: JournalEntry | None
     served_revision: int = 0
+    finished_at: datetime | None = None
 
     @classmethod
     def of(cls, plan: Plan, entries: Sequence[JournalEntry]) -> PastRecovery:
         progress = JournalProgress.of(takewhile(lambda entry: entry.kind is not EntryKind.ABORTING, entries))
         is_finished = progress.state is RecoveryState.FINISHED
-        return cls(plan, is_finished, None if is_finished else progress.last_failure, _served_revision(plan, entries))
+        failure = None if is_finished else progress.last_failure
+        return cls(plan, is_finished, failure, _served_revision(plan, entries), entries[-1].at if is_finished else None)
 
     def recorded(self, fault: DataFault) -> list[str]:
         names = self.failure.facts.get(fault.value) if self.failure is not None else None

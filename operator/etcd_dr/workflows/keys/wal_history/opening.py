@@ -27,7 +27,7 @@ from etcd_dr.errors import SnapshotDamaged
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import ScratchDirectories, ScratchSpace
-from etcd_dr.workflows.external_backups.unwrap import UnwrappedMember
+from etcd_dr.workflows.external_backups.archives import UnwrappedMember
 from etcd_dr.workflows.history.databases import OpenDatabase, examine_pages, find_problem
 from etcd_dr.workflows.keys.data_directory import (
     MemberDataPaths,

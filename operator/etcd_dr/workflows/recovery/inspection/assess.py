@@ -278,6 +278,7 @@ def assess_cluster(
         foreign_catalogs=foreign_catalogs,
         live_api_servers=reader.read_api_servers(ports, view),
         recovered_revision=max((recovery.served_revision for recovery in past_recoveries), default=0),
+        recovered_at=max(filter(None, (recovery.finished_at for recovery in past_recoveries)), default=None),
         is_for_existing_plan=moves is not None,
     )
     gathered = reader.assign_addresses(gathered, moves or {})

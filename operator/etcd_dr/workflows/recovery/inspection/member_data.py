@@ -71,7 +71,7 @@ def _search_leftovers(
 ) -> dict[str, LeftoverSearch]:
     if inputs.is_for_existing_plan:  # The user has already chosen the source.
         return {}
-    needs_source = not assessment.has_source and not inputs.snapshots
+    needs_source = not assessment.has_source and (not inputs.snapshots or inputs.specified_backup is not None)
 
     def search(node: SearchableNode, report: NodeReport) -> LeftoverSearch:
         return node.search_leftovers(report, needs_source=needs_source, deadline=_SEARCH_TIMEOUT_SECONDS)
