@@ -543,8 +543,9 @@ class RemoteDataContract(RealDataContract):
             NodeUnreachable: machine.plane.hosts["m1"].drop_connections,
         }
 
-        # Blocking sha256sum prevents the transfer from reaching its final rename.
+        # Blocking the digest programs prevents the transfer from reaching its final rename.
         with (
+            machine.plane.block_program("openssl"),
             machine.plane.block_program("sha256sum"),
             contextlib.closing(open_from_config(machine.plane.section(), switch)) as other,
         ):

@@ -153,7 +153,20 @@ def test_wrong_checksum_fails_the_upload_although_all_bytes_arrived(node: Upload
         node.upload(built)
 
 
-def test_digest_detects_a_decompressor_that_changes_the_data(bare_node: UploadTarget, built: Path) -> None:
+@pytest.mark.parametrize("broken_program", ["openssl", "sha256sum"])
+def test_either_digest_program_verifies_the_data(bare_node: UploadTarget, built: Path, broken_program: str) -> None:
+    bare_node.install(broken_program, "exit 127")
+    bare_node.upload(built)
+
+    assert bare_node.installed_database(built) == CONTENT
+
+
+@pytest.mark.parametrize("has_openssl", [True, False])
+def test_digest_detects_a_decompressor_that_changes_the_data(
+    bare_node: UploadTarget, built: Path, has_openssl: bool
+) -> None:
+    if not has_openssl:
+        bare_node.install("openssl", "exit 127")
     bare_node.install(
         "gzip", f'if [ "$1" = -c ]; then exec {shutil.which("gzip")}; fi; {shutil.which("gzip")} -dc | tr 7 8'
     )

@@ -299,6 +299,9 @@ The prefix is followed by the number of the first block in the entry.
 
 # Unpacks an archive from standard input, verifies it and stages it. If $7 (database size) and $8 (block size) are
 # set, the archive contains changed blocks to apply to the source database instead of a complete database.
+#
+# OpenSSL uses the CPU's SHA instructions, which makes it four times as fast as the sha256sum of Debian 12. If it is
+# missing or reports other digests, sha256sum decides.
 RECEIVE = (
     _DATA_PREAMBLE
     + _SET_UP_STAGING
@@ -306,7 +309,7 @@ RECEIVE = (
 mkdir -- "$partial"
 tar -x -f - -C "$partial"
 cd -- "$partial"
-if [ ! -f {DIGESTS_FILE} ]; then echo "the data transfer ended prematurely" >&2; exit 1; fi
+if [ ! -s {DIGESTS_FILE} ]; then echo "the data transfer ended prematurely" >&2; exit 1; fi
 if [ -n "${{7:-}}" ]; then
   mv -- "$fetched/{SNAPSHOT_FILE_NAME}" member/snap/db
   rm -rf -- "$fetched"
@@ -316,7 +319,8 @@ if [ -n "${{7:-}}" ]; then
   done
   find . -name '{CHUNK_PREFIX}*' -exec rm -- {{}} +
 fi
-sha256sum -c {DIGESTS_FILE} > /dev/null
+digests=$({{ sed 's/^[^ ]*  //' {DIGESTS_FILE} | xargs openssl dgst -sha256 -r | sed 's/ [*]/  /'; }} 2>/dev/null)
+if [ "$digests" != "$(cat {DIGESTS_FILE})" ]; then sha256sum -c {DIGESTS_FILE} > /dev/null; fi
 while read -r size name; do dd if=/dev/null of="$name" bs=1 seek="$size" 2>/dev/null; done < {SIZES_FILE}
 rm -f -- {DIGESTS_FILE} {SIZES_FILE}
 cd /

@@ -82,6 +82,7 @@ _OPTIONAL = {
     "hostname",
     "ip",
     "journalctl",
+    "openssl",
     "restorecon",
     "systemctl",
     "timeout",
