@@ -293,7 +293,7 @@ def _is_v2_backup(member: BackupSource) -> bool:
     database = member.path / "snap/db"
     with suppress(SnapshotDamaged, FileUnreadable, OSError):
         if database.stat().st_size <= _MAX_V2_DATABASE_BYTES:
-            findings = boltdb.examine(database, live_keys=False).findings
+            findings = boltdb.examine(database, live_keys=False).errors
             return bool(findings) and all(finding.code == "bucket.missing" for finding in findings)
     return False
 
