@@ -162,7 +162,9 @@ def _parse(arguments: Sequence[str]) -> tuple[str, dict[str, Any]]:
             raise click.UsageError("no such subcommand")
         values = call.options.specified()
         selection = context.params.get("snapshot") or ""
-        return name, {**values, "store": selection} if "/" in selection else values  # A path replaces the store.
+        return name, {**values, "store": selection} if {"/", "."} & set(
+            selection
+        ) else values  # A path replaces the store.
 
 
 def _missing_options(name: str, values: Mapping[str, Any], run: Run) -> Iterator[str]:

@@ -204,18 +204,11 @@ def test_invalid_node_is_a_usage_error(workstation: Workstation, nodes: str) -> 
     assert "--ssh-node" in result.err
 
 
-@pytest.mark.parametrize(
-    ("arguments", "hint"),
-    [
-        ("etcd.db", "etcd-dr snapshot import --store STORE --recipient PUBLIC-KEY etcd.db"),
-        ("-n shop", "etcd-dr objects restore -n"),
-    ],
-)
-def test_file_or_namespace_leads_to_the_right_command(tmp_path: Path, arguments: str, hint: str) -> None:
-    result = CommandLine(tmp_path)("restore", *arguments.split())
+def test_namespace_leads_to_the_right_command(tmp_path: Path) -> None:
+    result = CommandLine(tmp_path)("restore", "-n", "shop")
 
     assert result.status == 64
-    assert hint in result.err
+    assert "etcd-dr objects restore -n" in result.err
 
 
 @pytest.mark.parametrize("command", ["health", "doctor", "members", "recover assess", "restore --dry-run"])

@@ -12,7 +12,7 @@ import os
 import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache
 from typing import Any
 
@@ -71,6 +71,11 @@ class HintCompleter:
     lacks_identity: bool = False
     """Whether the backups are known to be encrypted, and no identity is specified or configured."""
     backup: SpecifiedBackup | None = None
+
+    def without_store(self) -> HintCompleter:
+        return replace(
+            self, global_options={name: value for name, value in self.global_options.items() if name != "store"}
+        )
 
     def complete(self, text: str) -> str:
         parts = [

@@ -30,6 +30,7 @@ _REFRESH_ALLOWANCE = timedelta(seconds=10)
 HEADLINES = {
     "alarm.corrupt": "Data is corrupt",
     "alarm.nospace": "Database is full",
+    "data.left_behind": "Data loss detected",
     "data.mass_deletion": "Mass deletion detected",
     "data.older_than_snapshot": "Data loss detected",
     "drill.failed": "Drill failed",

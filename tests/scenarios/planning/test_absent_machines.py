@@ -12,6 +12,7 @@ import pytest
 
 from builders.planning import ALL_MEMBERS, PlanningHarness
 from builders.planning_result import changes_before_start
+from etcd_dr.adapters.journal import DirectoryJournal
 from etcd_dr.config.connections import NodeSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.discovery import DiscoveredNode
@@ -41,7 +42,9 @@ def session(planning: PlanningHarness, plan: Plan, tmp_path: Path, monkeypatch: 
     """A session that has assessed the cluster once."""
     monkeypatch.setattr("etcd_dr.workflows.recovery.planning.overview.find_restore_tools", lambda _: [])
     dependencies = SimpleNamespace(
-        for_assessment=lambda _: planning.assess_ports(), toolset=lambda _: SimpleNamespace(programs=None)
+        for_assessment=lambda _: planning.assess_ports(),
+        toolset=lambda _: SimpleNamespace(programs=None),
+        journal=lambda _: DirectoryJournal(tmp_path),
     )
     target = Target(new_nodes=(NodeSection(name="new1"),))
     session = RecoverySession(

@@ -272,7 +272,7 @@ def _open_optional_store(
 @contextmanager
 def _advising(invocation: Invocation, advice: str) -> Iterator[None]:
     """Warn now, because another method may be offered. If none is possible, the advice is also the next step."""
-    invocation.warn(advice)
+    invocation.warn(invocation.hints.without_store().complete(advice))
     try:
         yield
     except (NothingPossible, SnapshotNotFound) as error:

@@ -127,7 +127,7 @@ def list_snapshots(invocation: Invocation, *, limit: int | None) -> None:
         has_failed_store = any(store.failure for store in catalog.stores)
         nearby = () if catalog.all_snapshots or has_failed_store else tuple(_find_nearby_clusters(invocation, access))
         foreign_backups = ""
-        if not catalog.all_snapshots and not has_failed_store:
+        if not (catalog.all_snapshots or has_failed_store or nearby):
             from etcd_dr.cli.foreign_backups import describe_foreign_backups
 
             command = "etcd-dr snapshot verify-external {}"
@@ -151,7 +151,7 @@ def list_snapshots(invocation: Invocation, *, limit: int | None) -> None:
                 yield hint_block(invocation.hints.complete(advice), label="")
 
         if foreign_backups:
-            yield hint_block(foreign_backups, label="")
+            yield hint_block(invocation.hints.without_store().complete(foreign_backups), label="")
         yield from _hidden_page(invocation, catalog)
         yield from _explain_cautions(listed, catalog)
         yield from _coverage_page(invocation, log, catalog, now=now)

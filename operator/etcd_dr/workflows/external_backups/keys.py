@@ -51,7 +51,7 @@ def _read_separate_archive(backup: Path) -> BackupKeys | None:
 def read_local_keys(specified: Path, *, backup: Path) -> BackupKeys | None:
     """Return the keys in the directory that the user specified, or next to the file. Unreadable files are omitted."""
     root = specified if specified.is_dir() else backup.parent
-    folders = [""] if specified.is_dir() else [name for name in KEY_DIRECTORY_NAMES if (root / name).is_dir()]
+    folders = ("",) if specified.is_dir() else KEY_DIRECTORY_NAMES
     sizes: dict[str, int] = {}
     for folder in folders:
         with suppress(FileUnreadable):

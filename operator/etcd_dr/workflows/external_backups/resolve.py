@@ -8,6 +8,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
@@ -153,7 +154,7 @@ class _Resolver:
 
     def _resolve_path(self, path: Path) -> ResolvedBackup:
         source = BackupSource.at(path)
-        if source.entry or not path.is_dir():
+        if source.entry or not os.path.isdir(path):  # noqa: PTH112 - Opening the source reports an error.
             return ResolvedBackup(source)
         member = find_local_member(path, wal_dir=self.wal_dir)
         directory = BackupDirectory(path)
