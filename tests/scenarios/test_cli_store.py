@@ -13,6 +13,7 @@ import pyrage
 import pytest
 
 from builders.command_line import CommandLine, CommandResult
+from etcd_dr.adapters.stores.s3.bucket import RetryPolicy
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.errors import StoreDenied
@@ -479,7 +480,11 @@ def test_printed_urls_include_the_endpoint_and_can_be_reused(snapshot_cli: Snaps
         assert len(snapshot_cli.json("list", "--store", printed)["snapshots"]) == 1, printed
 
 
-def test_retries_are_shown_on_a_terminal(snapshot_cli: SnapshotCommands, bucket: ServedBucket) -> None:
+def test_retries_are_shown_on_a_terminal(
+    snapshot_cli: SnapshotCommands, bucket: ServedBucket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The real delays depend on how long the attempts take.
+    monkeypatch.setattr(RetryPolicy, "retry_delay", lambda _, attempt, **__: 2.0 if attempt == 1 else None)
     bucket.stop()
 
     listed = snapshot_cli.cli("snapshot", "list", stderr_is_terminal=True, environment={"TERM": "dumb"})
