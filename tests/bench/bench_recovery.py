@@ -8,8 +8,8 @@ The baseline downloads and decodes the snapshot, runs `etcdutl snapshot restore`
 data. It is measured with one member and with three, because the members share this machine's CPUs.
 
 With `--megabits`, the members are behind ssh servers that share a link of that speed, and the store is a directory. The
-time ends when a member first serves a linearizable read. This baseline copies the compressed snapshot to each node, and
-then unpacks it, restores it and starts etcd, on all nodes in parallel. This mode needs root and zstd.
+time is measured until a member serves a linearizable read. This baseline copies the compressed snapshot to each node,
+and then unpacks it, restores it and starts etcd, on all nodes in parallel. This mode needs root and zstd.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_recovery.py [--rounds 5] [--only NAME] [--smallest]
         [--snapshot FILE] [--megabits 100 0] [--without zstd gzip]
