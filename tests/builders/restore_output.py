@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -30,11 +31,11 @@ from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
 from etcd_dr.domain.recovery.reporting.report import compose_report
 from etcd_dr.errors import EtcdDrError, NothingPossible
 from etcd_dr.workflows.recovery.check_results import CheckResults
-from etcd_dr.workflows.recovery.checks.checked_plan import make_plan
+from etcd_dr.workflows.recovery.checks import checked_plan
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
+from etcd_dr.workflows.recovery.drafting import PlanDraft
 from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome
 from etcd_dr.workflows.recovery.method_selection import choose_method, inspect_cluster
-from etcd_dr.workflows.recovery.planning.drafting import PlanDraft
 from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
 
 Reassess = Callable[[RecoveryChoice], PlanningResult]
@@ -135,11 +136,13 @@ def confirmed_plan(
 
 
 def run_dialog(session: Any, request: RestoreRequest, prompter: Prompter, *, verbose: bool = False) -> Plan:
-    """Run the stages of `restore_cluster` that need only the planner."""
+    """Run the stages of `restore_cluster` that need only the planner. The stub `session` also drafts the plan."""
     dialog = TerminalDialog(session, request, prompter, verbose=verbose, is_quiet=True)
     selection = choose_method(session, inspect_cluster(session, request, dialog), request, dialog)
     assert selection is not None
-    plan = make_plan(selection, request, CheckResults(raises=True), dialog)
+    stub = type(session)
+    with patch.multiple(checked_plan, draft_plan=stub.draft_plan, complete_plan=stub.complete_plan):
+        plan = checked_plan.make_plan(selection, request, CheckResults(raises=True), dialog)
     assert plan is not None
     dialog.show_plan(plan)
     if not request.yes:

@@ -19,8 +19,9 @@ from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import AwaitCluster
 from etcd_dr.errors import Cancelled, EtcdError, StepFailed
-from etcd_dr.wiring.session_dependencies import ConfiguredSessionDependencies
+from etcd_dr.wiring.recovery_session import ConfiguredRecoverySession
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.recovery.drafting import plan_for_later
 from etcd_dr.workflows.recovery.execution.run import abort_recovery, run_plan
 from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.session import RecoverySession
@@ -126,11 +127,11 @@ def _follow_advice(
             if chosen is None:
                 return Outcome.NO_METHOD, None, 1
             if chosen.method.chooses_data:
-                states = [_install_data(history, session, session.plan(overview, chosen=chosen), choices)]
+                states = [_install_data(history, session, plan_for_later(session, overview, chosen=chosen), choices)]
             elif attempt == 0 or chosen.method is not RecoveryMethod.START:
                 states = _start_members(history, overview.assessment)
             else:
-                states = _run_start_plan(history, session, session.plan(overview, chosen=chosen))
+                states = _run_start_plan(history, session, plan_for_later(session, overview, chosen=chosen))
         if states:
             outcomes = [check_result(history, remains, state, chosen) for state in states]
             if choices.runs_to_end and not chosen.method.chooses_data:
@@ -157,10 +158,7 @@ def _open_session(history: History) -> Iterator[RecoverySession]:
     archive = Archive(driver.snapshots.store, LAYOUT, context)
     with closing(open_local(driver.directory / "nodes", cancellation=context.cancellation)) as nodes:
         state_dir = driver.directory / "state"
-        dependencies = ConfiguredSessionDependencies()
-        yield RecoverySession(
-            target, LAYOUT.cluster, archive, nodes, context, state_dir, author=AUTHOR, dependencies=dependencies
-        )
+        yield ConfiguredRecoverySession(target, LAYOUT.cluster, archive, nodes, context, state_dir, author=AUTHOR)
 
 
 def _choose_method(overview: RecoveryOverview) -> Candidate | None:
@@ -242,7 +240,7 @@ def _replace_failed_member(history: History, state: State) -> None:
 def _run_recommended_plan(history: History) -> None:
     with _open_session(history) as session:
         overview = session.assess()
-        plan = session.plan(overview, chosen=_choose_method(overview))
+        plan = plan_for_later(session, overview, chosen=_choose_method(overview))
         ports = session.ports()
         try:
             run_plan(plan, ports, by=AUTHOR, read_facts=lambda: session.current_facts(plan))

@@ -23,7 +23,6 @@ from etcd_dr.domain.operator.recovery_fields import RecoveryResourceDetails
 from etcd_dr.domain.operator.recovery_requests import details_of
 from etcd_dr.domain.operator.requests import RequestKind, RequestPhase, RequestResource
 from etcd_dr.domain.recovery.assessment import AssessmentInput, UserDeclaration
-from etcd_dr.domain.recovery.candidate import PlanOptions
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
 from etcd_dr.errors import IdentityMissing
@@ -33,9 +32,8 @@ from etcd_dr.operator.requests import RequestDependencies
 from etcd_dr.operator.status import StatusBoard
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.operator import RequestApi, Term
-from etcd_dr.wiring.session_dependencies import ConfiguredSessionDependencies
+from etcd_dr.wiring.recovery_session import ConfiguredRecoverySession
 from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult
-from etcd_dr.workflows.recovery.planning.drafting import PlanDraft
 from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.planning.proposal import propose_recovery
 from etcd_dr.workflows.recovery.session import RecoverySession
@@ -57,7 +55,7 @@ def spec_patches(hint: str) -> list[dict[str, Any]]:
 
 
 @dataclass(frozen=True, kw_only=True)
-class _HarnessSession(RecoverySession):
+class _HarnessSession(ConfiguredRecoverySession):
     """A session that gets its assessment and its ports from a RecoveryHarness."""
 
     recovery: RecoveryHarness
@@ -74,9 +72,10 @@ class _HarnessSession(RecoverySession):
             key_error=self.key_error,
         )
 
-    def complete_plan(self, draft: PlanDraft, options: PlanOptions) -> Plan:
-        self.recovery.plan = RecoverySession.complete_plan(self, draft, options)
-        return self.recovery.plan
+    def check_encryption(self, plan: Plan) -> None:
+        """Also give the harness each completed plan."""
+        super().check_encryption(plan)
+        self.recovery.plan = plan
 
     def toolset(self) -> Any:
         return self.ports().tools
@@ -195,7 +194,6 @@ class ControllerDriver:
             self._recovery.control_plane,
             context,
             self._recovery.directory / self.volume_name,
-            dependencies=ConfiguredSessionDependencies(),
             recovery=self._recovery,
             volume_name=self.volume_name,
             key_error=self.key_error,

@@ -31,8 +31,8 @@ from etcd_dr.errors import Cancelled, IdentityMissing, UsageError
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
+from etcd_dr.workflows.recovery.drafting import PlanDraft
 from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult
-from etcd_dr.workflows.recovery.planning.drafting import PlanDraft
 from etcd_dr.workflows.recovery.planning.log_reader import RecoveryLogReader
 from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.planning.proposal import PlanAuthor, plan_recovery, propose_recovery, read_log

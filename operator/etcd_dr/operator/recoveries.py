@@ -74,7 +74,7 @@ from etcd_dr.wiring.copies import open_or_defer, with_copies
 from etcd_dr.wiring.nodes import open_control_plane
 from etcd_dr.wiring.recovery import recoveries_dir
 from etcd_dr.wiring.recovery_platform import RecoveryWiring
-from etcd_dr.wiring.session_dependencies import ConfiguredSessionDependencies
+from etcd_dr.wiring.recovery_session import ConfiguredRecoverySession
 from etcd_dr.wiring.stores import layout_of, open_target_store
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.recovery.applications.check import await_workloads
@@ -553,15 +553,7 @@ def _open_session(
         main = Archive(store, layout_of(target.require_store(), target.name or ""), context)
         archive = stack.enter_context(with_copies(main, target))
         plane = stack.enter_context(closing(open_control_plane(target, context)))
-        yield RecoverySession(
-            target,
-            archive.cluster,
-            archive,
-            plane,
-            context,
-            state_dir,
-            dependencies=ConfiguredSessionDependencies(),
-        )
+        yield ConfiguredRecoverySession(target, archive.cluster, archive, plane, context, state_dir)
 
 
 def make_recovery_controller(parts: RequestDependencies, targets: Mapping[str, Target]) -> RecoveryController:

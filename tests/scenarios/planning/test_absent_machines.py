@@ -12,12 +12,12 @@ import pytest
 
 from builders.planning import ALL_MEMBERS, PlanningHarness
 from builders.planning_result import changes_before_start
-from etcd_dr.adapters.journal import DirectoryJournal
 from etcd_dr.config.connections import NodeSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.discovery import DiscoveredNode
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import Failure, MemberUnreachable, NodeDenied, NodeUnreachable, PlanStale
+from etcd_dr.wiring.recovery_session import ConfiguredRecoverySession
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 from etcd_dr.workflows.nodes import absent_machines
 from etcd_dr.workflows.nodes.absent_machines import AbsentMachines, OldMachineInspector
@@ -41,15 +41,9 @@ def plan(planning: PlanningHarness) -> Plan:
 def session(planning: PlanningHarness, plan: Plan, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> RecoverySession:
     """A session that has assessed the cluster once."""
     monkeypatch.setattr("etcd_dr.workflows.recovery.planning.overview.find_restore_tools", lambda _: [])
-    dependencies = SimpleNamespace(
-        for_assessment=lambda _: planning.assess_ports(),
-        toolset=lambda _: SimpleNamespace(programs=None),
-        journal=lambda _: DirectoryJournal(tmp_path),
-    )
+    monkeypatch.setattr(ConfiguredRecoverySession, "assess_ports", lambda _: planning.assess_ports())
     target = Target(new_nodes=(NodeSection(name="new1"),))
-    session = RecoverySession(
-        target, "prod", None, planning.plane, planning.context, tmp_path, dependencies=dependencies
-    )
+    session = ConfiguredRecoverySession(target, "prod", None, planning.plane, planning.context, tmp_path)
     session.assess()
     return session
 

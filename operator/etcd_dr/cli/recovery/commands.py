@@ -81,6 +81,7 @@ from etcd_dr.workflows.journal.status import read_recoveries, read_recovery
 from etcd_dr.workflows.journal.store import require_plan
 from etcd_dr.workflows.recovery.applications.check import check_workloads, has_workloads
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
+from etcd_dr.workflows.recovery.drafting import plan_for_later
 from etcd_dr.workflows.recovery.execution.foreign_data import describe_foreign_data, find_nodes_with_foreign_data
 from etcd_dr.workflows.recovery.execution.run import (
     RecoveryOutcome,
@@ -223,7 +224,7 @@ def plan(invocation: Invocation, *, plan_flags: RecoveryPlanOptions, verbose: bo
     choice = parse_plan_choice(plan_flags, now=datetime.now(UTC))
     with open_session(invocation, nodes=NodeSearch.OPTIONAL, new_nodes=plan_flags.new_node) as session:
         overview = session.assess(choice)
-        recovery_plan = session.plan(overview, choice.options)
+        recovery_plan = plan_for_later(session, overview, choice.options)
         flags = format_plan_flags(choice, recovery_plan.chosen)
         already_shown = assessment_sentences(overview.assessment)
         if overview.key_error is not None and recovery_plan.method is RecoveryMethod.RESTORE:

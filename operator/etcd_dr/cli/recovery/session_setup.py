@@ -42,7 +42,7 @@ from etcd_dr.wiring.api_servers import with_api_servers
 from etcd_dr.wiring.copies import open_archives, with_copies
 from etcd_dr.wiring.nodes import open_control_plane
 from etcd_dr.wiring.recovery_platform import RecoveryWiring
-from etcd_dr.wiring.session_dependencies import ConfiguredSessionDependencies
+from etcd_dr.wiring.recovery_session import ConfiguredRecoverySession
 from etcd_dr.wiring.stores import layout_of
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.clusters import find_clusters
@@ -121,8 +121,7 @@ def open_session(
             )
             selected = Archive(store, layout_of(section, cluster), context, name=section.name if unselected else "")
             archive = stack.enter_context(with_copies(selected, target))
-        session = RecoverySession(
-            dependencies=ConfiguredSessionDependencies(),
+        session: RecoverySession = ConfiguredRecoverySession(
             target=target,
             cluster=cluster,
             stores=archive,

@@ -1,19 +1,18 @@
-"""The recovery session used by `etcd-dr recover` and the EtcdRecovery controller.
+"""The one object that holds the dependencies of a recovery, for `restore`, `recover` and the EtcdRecovery controller.
 
-Assessment and planning do not modify the cluster.
+`wiring/recovery_session.py` builds the adapters. The methods of a session do not modify the cluster.
 """
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
 from pathlib import Path
-from typing import Protocol, Self
+from typing import Self
 
 from etcd_dr.config.target import Target
 from etcd_dr.domain.recovery.assessment import QuorumStatus, UserDeclaration
-from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions
 from etcd_dr.domain.recovery.execution.journal import RecoveryLock
 from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
@@ -36,42 +35,16 @@ from etcd_dr.workflows.journal.status import find_interrupted_restore, select_re
 from etcd_dr.workflows.nodes.absent_machines import AbsentMachines
 from etcd_dr.workflows.nodes.compare import RestoreEnvironment
 from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult, AssessPorts, assess_cluster
-from etcd_dr.workflows.recovery.planning.drafting import PlanDraft, PlanDrafter
 from etcd_dr.workflows.recovery.planning.encryption import encryption_warnings, inherit_encryption, lacks_recipients
 from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview, build_overview
 from etcd_dr.workflows.recovery.planning.platform import PlatformChecks
 from etcd_dr.workflows.recovery.planning.proposal import current_plan_facts
-from etcd_dr.workflows.recovery.planning.workload_preview import preview_workloads
 from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.toolset import RecoveryToolset
 from etcd_dr.workflows.store_writes import with_more_stores
 
 _MAX_NEW_BACKUPS = 20
 """The maximum number of new external backups to check before a recovery falls back to an older backup."""
-
-
-class SessionDependencies(Protocol):
-    """Builds the adapters of a recovery session.
-
-    Nodes and keys can be added to an open session, so each method takes the current session as an argument.
-    """
-
-    def toolset(self, session: RecoverySession) -> RecoveryToolset: ...
-
-    def journal(self, session: RecoverySession) -> JournalStore: ...
-
-    def scan_request(self, session: RecoverySession, *, newest: int) -> BackupScanRequest: ...
-
-    def for_assessment(self, session: RecoverySession) -> AssessPorts: ...
-
-    def platform_checks(self, session: RecoverySession) -> PlatformChecks: ...
-
-    def restore_environment(self, session: RecoverySession, snapshot: Snapshot) -> RestoreEnvironment: ...
-
-    def target_for_plan(self, session: RecoverySession, plan: Plan) -> Target:
-        """Return the session's target, adapted to the changes that the plan makes, such as new machines."""
-
-    def for_execution(self, session: RecoverySession, *, trust_unsigned: Sequence[str]) -> RecoveryPorts: ...
 
 
 def require_tls_verification(target: Target) -> None:
@@ -93,8 +66,10 @@ def require_tls_verification(target: Target) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class RecoverySession:
+class RecoverySession(ABC):
     """The configuration, store and nodes that are used to recover one cluster.
+
+    The abstract methods build adapters on each call, because `replace` can add nodes and keys to an open session.
 
     Attributes:
         stores: The cluster's archive, including its copies, or None if no store is configured.
@@ -124,7 +99,47 @@ class RecoverySession:
     unselected_stores: tuple[Archive, ...] = ()
     absent: AbsentMachines = field(default_factory=AbsentMachines)
     backup_id: str = ""
-    dependencies: SessionDependencies = field(kw_only=True)
+
+    # The dependencies
+
+    @abstractmethod
+    def toolset(self) -> RecoveryToolset: ...
+
+    @abstractmethod
+    def journal(self) -> JournalStore:
+        """Return the journal for reading. A running recovery writes to the journal of its `ports`."""
+
+    @abstractmethod
+    def assess_ports(self) -> AssessPorts: ...
+
+    @abstractmethod
+    def ports(
+        self,
+        *,
+        trust_unsigned: Sequence[str] = (),
+        confirm_manual_step: Callable[[ManualStep], bool] | None = None,
+        on_wait: Callable[[str], None] = lambda _: None,
+    ) -> RecoveryPorts:
+        """Return the connections that the steps of a plan use.
+
+        `trust_unsigned` lists full recovery IDs. Records of these recoveries are accepted without a trusted signature.
+        """
+
+    @property
+    @abstractmethod
+    def platform_checks(self) -> PlatformChecks: ...
+
+    @abstractmethod
+    def restore_environment(self, snapshot: Snapshot) -> RestoreEnvironment: ...
+
+    @abstractmethod
+    def scan_request(self, *, newest: int) -> BackupScanRequest: ...
+
+    @abstractmethod
+    def target_for_plan(self, plan: Plan) -> Target:
+        """Return the target, adapted to the changes that the plan makes, such as new machines."""
+
+    # The stores
 
     @property
     def archive(self) -> Archive:
@@ -143,9 +158,7 @@ class RecoverySession:
         stores = self.own_stores
         return with_more_stores(stores, self.unselected_stores) if stores is not None else None
 
-    @property
-    def platform_checks(self) -> PlatformChecks:
-        return self.dependencies.platform_checks(self)
+    # Observing the cluster, and adapting the session to a plan
 
     def assess(self, choice: RecoveryChoice = NO_CHOICE) -> RecoveryOverview:
         """Assess the cluster and propose recovery methods.
@@ -187,7 +200,7 @@ class RecoverySession:
         store = self.stores.store if self.stores is not None else None
         if not isinstance(store, ExternalBackupStore):
             return ""
-        request = self.dependencies.scan_request(self, newest=_MAX_NEW_BACKUPS)
+        request = self.scan_request(newest=_MAX_NEW_BACKUPS)
         tools = self.toolset()
         ensure_configured(tools.decoder)
         try:
@@ -206,7 +219,7 @@ class RecoverySession:
         if not self.target.has_members and self.control_plane is None:
             return None
         try:
-            ports = replace(self.dependencies.for_assessment(self), compare_members=None, replay_members=None)
+            ports = replace(self.assess_ports(), compare_members=None, replay_members=None)
             return CurrentClusterState.of(assess_cluster(ports, self.cluster).assessment)
         except (ConfigError, FileUnreadable) as error:
             reason = f"cannot check the cluster from this machine: {error}"
@@ -227,34 +240,6 @@ class RecoverySession:
         except EtcdDrError:
             return None  # a recovery reports the error when it tries to acquire the lock
 
-    def plan(
-        self, overview: RecoveryOverview, options: PlanOptions = DEFAULT_OPTIONS, chosen: Candidate | None = None
-    ) -> Plan:
-        """Return a plan to run later, with its consequences for workloads."""
-        plan = self.complete_plan(self.draft_plan(overview, options, chosen), options)
-        return preview_workloads(plan, overview.assessment, options, self.ports())
-
-    def draft_plan(self, overview: RecoveryOverview, options: PlanOptions, chosen: Candidate | None) -> PlanDraft:
-        return self._drafter().draft(overview, options, chosen)
-
-    def complete_plan(self, draft: PlanDraft, options: PlanOptions) -> Plan:
-        plan = self._drafter().complete(draft, options)
-        self.check_encryption(plan)
-        return plan
-
-    def _drafter(self) -> PlanDrafter:
-        return PlanDrafter(
-            target=self.target,
-            archive=self.stores,
-            control_plane=self.control_plane,
-            context=self.context,
-            author=self.author,
-            tools=self.toolset(),
-            platform_checks=self.platform_checks,
-            open_ports=self.ports,
-            environment_for=partial(self.dependencies.restore_environment, self),
-        )
-
     def check_encryption(self, plan: Plan) -> None:
         """Check in advance that the snapshots taken during the recovery can be encrypted."""
         if not self.takes_snapshot(plan):
@@ -269,7 +254,7 @@ class RecoverySession:
 
     def for_plan(self, plan: Plan) -> Self:
         """Return the session with which to run or resume a plan."""
-        target = self.dependencies.target_for_plan(self._with_recipients_for(plan), plan)
+        target = self._with_recipients_for(plan).target_for_plan(plan)
         return replace(self, target=target).with_store_access_of(plan)
 
     def with_store_access_of(self, plan: Plan | None) -> Self:
@@ -302,32 +287,6 @@ class RecoverySession:
         if plan.required_nodes and not self.target.has_node_access:
             self.target.require_control_plane()
 
-    def ports(
-        self,
-        *,
-        trust_unsigned: Sequence[str] = (),
-        confirm_manual_step: Callable[[ManualStep], bool] | None = None,
-        on_wait: Callable[[str], None] = lambda _: None,
-    ) -> RecoveryPorts:
-        """Return the dependencies needed to run a recovery.
-
-        `trust_unsigned` lists full recovery IDs. Records of these recoveries are accepted without a trusted signature.
-        """
-        dependencies = self.dependencies.for_execution(self, trust_unsigned=trust_unsigned)
-        return replace(
-            dependencies,
-            confirm_manual_step=confirm_manual_step,
-            on_wait=on_wait,
-            warn=self.warn,
-            complete_report_command=self.complete_report_command,
-        )
-
-    def toolset(self) -> RecoveryToolset:
-        return self.dependencies.toolset(self)
-
-    def journal(self) -> JournalStore:
-        return self.dependencies.journal(self)
-
     def _assess_cluster(
         self,
         statements: Mapping[str, UserDeclaration],
@@ -336,7 +295,11 @@ class RecoverySession:
         moves: Mapping[str, str] | None = None,
         absent: AbsentMachines | None = None,
     ) -> AssessmentResult:
-        ports = self.dependencies.for_assessment(self)
         return assess_cluster(
-            ports, self.cluster, statements=statements, apply_trust=apply_trust, moves=moves, absent=absent
+            self.assess_ports(),
+            self.cluster,
+            statements=statements,
+            apply_trust=apply_trust,
+            moves=moves,
+            absent=absent,
         )

@@ -25,6 +25,7 @@ from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.checks.prerequisites import check_prerequisites
 from etcd_dr.workflows.recovery.dialog import PlanningDialog, RestoreRequest
+from etcd_dr.workflows.recovery.drafting import complete_plan, draft_plan
 from etcd_dr.workflows.recovery.execution.read_only_steps import CheckRun
 from etcd_dr.workflows.recovery.method_selection import Selection
 from etcd_dr.workflows.recovery.planning.workload_preview import preview_workloads
@@ -82,7 +83,7 @@ def make_plan(
         chosen = selection.method if selection.is_confirmed else None
         options = selection.choice.options
         with dialog.waiting_for(_PLANNING):
-            draft = selection.session.draft_plan(selection.overview, options, chosen)
+            draft = draft_plan(selection.session, selection.overview, options, chosen)
         if (
             request.is_interactive
             and not options.match_snapshot_version
@@ -91,7 +92,7 @@ def make_plan(
         ):
             options = replace(options, match_snapshot_version=dialog.ask_to_match_version(draft.versions))
         with dialog.waiting_for(_PLANNING):
-            plan = selection.session.complete_plan(draft, options)
+            plan = complete_plan(selection.session, draft, options)
         checks.add(_describe_plan(plan, selection))
         return plan
     return None

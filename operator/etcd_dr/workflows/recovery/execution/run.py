@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 
 from etcd_dr.domain.recovery import steps
@@ -115,16 +115,15 @@ def run_plan(
     PlanStale, HandsNeeded, Cancelled, Busy or StepFailed (chained to its cause). Journal write errors propagate.
     """
     check_platform_supports(plan.steps, ports)
-    with _open_run(plan, ports, by=by, on_entry=on_entry, is_new=True) as run:
+    with _open_run(plan, ports, by=by, on_entry=on_entry, checked=checked, is_new=True) as run:
         state = run.execution.recorder.progress.state
         if run.execution.recorder.entries:
             if state.is_terminal:
                 run.release()
             raise _already_started_error(plan.recovery_id, state)
-        checked_run = replace(run, execution=replace(run.execution, checked=checked or {}))
-        gate = Gate(checked_run.execution, read_facts)
-        checked_run.start(gate)
-        return checked_run.execute(gate, is_resumed=False)
+        gate = Gate(run.execution, read_facts)
+        run.start(gate)
+        return run.execute(gate, is_resumed=False)
 
 
 def resume_recovery(
@@ -298,6 +297,7 @@ def _open_run(
     *,
     by: str,
     on_entry: OnEntry,
+    checked: Mapping[str, JournalEntry] | None = None,
     force_unlock: bool = False,
     is_new: bool = False,
     is_abort: bool = False,
@@ -334,7 +334,7 @@ def _open_run(
             if lock is not None and lock.is_new:
                 _release_store_lock(plan.recovery_id, ports)
             raise
-        yield _RecoveryRun(RecoveryExecution(plan, ports, workspace, recorder), lock)
+        yield _RecoveryRun(RecoveryExecution(plan, ports, workspace, recorder, checked or {}), lock)
 
 
 @contextmanager

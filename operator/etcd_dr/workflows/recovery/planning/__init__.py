@@ -1,1 +1,1 @@
-"""Lists the possible methods (`overview`), and creates the plan for one of them (`drafting`)."""
+"""Lists the possible methods (`overview`), and gathers the facts with which `recovery.drafting` creates a plan."""

@@ -1,0 +1,141 @@
+"""Builds the adapters of a recovery session from its configuration."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from etcd_dr.adapters.context import CancellablePause
+from etcd_dr.config.target import Target
+from etcd_dr.domain.recovery.assessment import Assessment, AssessmentInput, DataComparison, MemberAssessment
+from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.steps import ManualStep
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.ports.files import JournalStore
+from etcd_dr.wiring.execution import recovery_ports
+from etcd_dr.wiring.members import cluster_observer, connect_members, raise_if_undiscovered
+from etcd_dr.wiring.recovery import journal_sources, recovery_journal, restore_environment
+from etcd_dr.wiring.recovery_platform import RecoveryWiring
+from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder, make_scan_request, snapshot_limits
+from etcd_dr.workflows.external_backups.scan import BackupScanRequest
+from etcd_dr.workflows.nodes.compare import RestoreEnvironment
+from etcd_dr.workflows.recovery.inspection.assess import AssessPorts
+from etcd_dr.workflows.recovery.planning.platform import PlatformChecks
+from etcd_dr.workflows.recovery.session import RecoverySession
+from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
+
+if TYPE_CHECKING:
+    from etcd_dr.workflows.recovery.inspection.compare_members import MemberComparer
+    from etcd_dr.workflows.recovery.inspection.replay_members import ReplayedMembers
+
+
+@dataclass(frozen=True, slots=True)
+class ConfiguredRecoverySession(RecoverySession):
+    """A session with the adapters that its target specifies.
+
+    A command assesses the cluster several times, but copies the members' files only once. The copies of a session that
+    `replace` creates share the cached results.
+    """
+
+    _comparisons: dict[Hashable, DataComparison] = field(default_factory=dict)
+    _replays: dict[Hashable, ReplayedMembers] = field(default_factory=dict)
+    _platform_cache: dict[Hashable, Any] = field(default_factory=dict)
+
+    def toolset(self) -> ConfiguredToolset:
+        return ConfiguredToolset(self.target, self.context, self.stores)
+
+    def journal(self) -> JournalStore:
+        return recovery_journal(self.shared_archive, self.cluster, state_dir=self.state_dir)
+
+    def assess_ports(self) -> AssessPorts:
+        target = self.target
+        context = self.context
+        raise_if_undiscovered(target)
+        ports = AssessPorts(
+            context=context,
+            observer=cluster_observer(target, context) if target.has_members else None,
+            connector=connect_members(target, context) if target.has_members else None,
+            control_plane=self.control_plane,
+            archive=self.stores,
+            pause=CancellablePause(context.cancellation),
+            limits=snapshot_limits(target),
+            server=target.server,
+            journals=journal_sources(self.stores, self.cluster, state_dir=self.state_dir),
+            new_nodes=[node.name for node in target.new_nodes],
+        )
+        ports = replace(
+            ports, compare_members=partial(self._compare, ports), replay_members=partial(self._replay, ports)
+        )
+        return RecoveryWiring.for_platform(target.control_platform).assess_ports(
+            self, ports, cache=self._platform_cache
+        )
+
+    def ports(
+        self,
+        *,
+        trust_unsigned: Sequence[str] = (),
+        confirm_manual_step: Callable[[ManualStep], bool] | None = None,
+        on_wait: Callable[[str], None] = lambda _: None,
+    ) -> RecoveryPorts:
+        ports = recovery_ports(
+            self.target,
+            self.stores,
+            self.cluster,
+            self.context,
+            control_plane=self.control_plane,
+            state_dir=self.state_dir,
+            no_store_writes=self.no_store_writes,
+            trust_unsigned=trust_unsigned,
+            unselected_stores=self.unselected_stores,
+        )
+        return replace(
+            ports,
+            confirm_manual_step=confirm_manual_step,
+            on_wait=on_wait,
+            warn=self.warn,
+            complete_report_command=self.complete_report_command,
+        )
+
+    @property
+    def platform_checks(self) -> PlatformChecks:
+        return RecoveryWiring.for_platform(self.target.control_platform).checks(self.target, self.context)
+
+    def restore_environment(self, snapshot: Snapshot) -> RestoreEnvironment:
+        return restore_environment(snapshot, self.target, self.archive)
+
+    def scan_request(self, *, newest: int) -> BackupScanRequest:
+        return make_scan_request(self.target, taken_by=self.author, newest=newest, at_once=1)
+
+    def target_for_plan(self, plan: Plan) -> Target:
+        return RecoveryWiring.for_platform(plan.platform).target_for_plan(self, plan)
+
+    def _compare(
+        self, ports: AssessPorts, inputs: AssessmentInput, members: Sequence[MemberAssessment]
+    ) -> DataComparison:
+        key = (self.target.encryption.identity_files, *((m.name, m.revision, m.applied_index) for m in members))
+        if key not in self._comparisons:
+            self._comparisons[key] = self._make_comparer(ports).compare(inputs, members)
+        return self._comparisons[key]
+
+    def _replay(self, ports: AssessPorts, inputs: AssessmentInput, assessment: Assessment) -> AssessmentInput:
+        from etcd_dr.workflows.recovery.inspection.replay_members import MemberReplayer, describe_member_files
+
+        key = (self.target.encryption.identity_files, describe_member_files(inputs, assessment))
+        if key not in self._replays:
+            self._replays[key] = MemberReplayer(self._make_comparer(ports), self.toolset()).replay(inputs, assessment)
+        return self._replays[key].apply(inputs)
+
+    def _make_comparer(self, ports: AssessPorts) -> MemberComparer:
+        from etcd_dr.workflows.recovery.inspection.compare_members import MemberComparer  # loads numpy
+
+        return MemberComparer(
+            context=self.context,
+            scratch=self.toolset().scratch,
+            limits=ports.limits,
+            connector=ports.connector,
+            nodes=self.control_plane.nodes if self.control_plane is not None else (),
+            archive=self.stores,
+            decoder=partial(make_decoder, self.target.encryption, tools=self.target.tools),
+        )
