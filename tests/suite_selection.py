@@ -29,7 +29,10 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_pycollect_makeitem() -> Generator[None, object, object]:
-    """Fail the collection of a file if one of its tests has no suite that can run it."""
+    """Fail the collection of a file if one of its tests cannot run.
+
+    `--suite` collects the tests of all suites, so the merge gate also checks the suites that it does not run.
+    """
     collected = yield
     for item in collected if isinstance(collected, list) else ():
         name = _suite_of(item)
@@ -41,6 +44,9 @@ def pytest_pycollect_makeitem() -> Generator[None, object, object]:
             raise pytest.Collector.CollectError(
                 f"{item.nodeid} boots nodes, but the suite {name} has none. Move the test to a suite with nodes."
             )
+        # pytest itself reports an unknown fixture only when it runs the test.
+        if unknown := set(item.fixturenames) - {"request", *item._fixtureinfo.name2fixturedefs}:
+            raise pytest.Collector.CollectError(f"{item.nodeid} requests the unknown fixture {min(unknown)}.")
     return collected
 
 

@@ -20,12 +20,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 
-from programs import PROGRAM
-
 from bench.bench_save import recipient
 from bench.etcd_files import BENCH_DIRECTORY, SMALLEST, Dataset, snapshot_file
 from bench.private_memory import PrivateMemory
 from bench.processor_time import child_cpu_seconds
+from bench.programs import PROGRAM
 from bench.rounds import format_ratio
 from bench.s3_store import BUCKET
 from real.peers.local_cluster import preferred_etcd_binaries

@@ -23,11 +23,11 @@ from pathlib import Path
 from statistics import median
 
 import grpc
-from programs import PROGRAM
 
 from bench.etcd_files import BENCH_DIRECTORY
 from bench.private_memory import PrivateMemory
 from bench.processor_time import child_cpu_seconds
+from bench.programs import PROGRAM
 from bench.rounds import format_ratio
 from builders.command_line import CommandLine
 from etcd_dr.adapters.etcd.proto import rpc_pb2

@@ -7,6 +7,7 @@ would stay there, and whether that happens is a race.
 
 from __future__ import annotations
 
+import builtins
 import itertools
 import random
 from collections.abc import Iterator
@@ -42,7 +43,7 @@ class Tenant:
     def new_name(self, prefix: str) -> str:
         return f"{prefix}-{next(self._numbers)}"
 
-    def list(self, resource: str) -> list[Object]:
+    def list(self, resource: str) -> builtins.list[Object]:
         return [item for item in self.simulation.view.list(resource, self.name) if not is_terminating(item)]
 
     def create(self, resource: str, document: Object) -> Object:
@@ -50,13 +51,13 @@ class Tenant:
         assert created is not None, document
         return created
 
-    def nodes(self) -> list[Object]:
+    def nodes(self) -> builtins.list[Object]:
         return [node for node in self.simulation.view.list("nodes") if label_of(node, "pool") == self.name]
 
-    def live_nodes(self) -> list[Object]:
+    def live_nodes(self) -> builtins.list[Object]:
         return [node for node in self.nodes() if self.world.is_alive(name_of(node))]
 
-    def pods_on(self, node: Object) -> list[Object]:
+    def pods_on(self, node: Object) -> builtins.list[Object]:
         return [pod for pod in self.simulation.view.list("pods") if node_of(pod) == name_of(node)]
 
     def count_versions(self) -> int:
@@ -122,7 +123,7 @@ class Tenant:
                     return False
         return bool(self.list("pods"))
 
-    def _design_workloads(self) -> list[tuple[str, Object]]:
+    def _design_workloads(self) -> builtins.list[tuple[str, Object]]:
         pool = {"pool": self.name}
 
         def stateless(app: str, **spec: object) -> Object:

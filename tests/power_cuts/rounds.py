@@ -181,7 +181,7 @@ def _install_data(history: History, session: RecoverySession, plan: Plan, choice
             [path] = session.state_dir.glob(f"*/recoveries/{plan.recovery_id}/work/source/snapshot.db")
             databases.append(path.read_bytes())
             if not choices.runs_to_end:
-                session.context.cancellation.cancel("the data was fetched")
+                session.context.cancellation.cancel("the data was fetched")  # type: ignore[attr-defined]
 
     with suppress(Cancelled):
         run_plan(plan, session.ports(), by=AUTHOR, read_facts=lambda: session.current_facts(plan), on_entry=on_entry)
@@ -215,7 +215,8 @@ def _start_members(history: History, assessment: Assessment) -> list[State]:
 def _run_start_plan(history: History, session: RecoverySession, plan: Plan) -> list[State]:
     """Run the plan itself, so that etcd-dr records its failure."""
     ports = session.ports()
-    steps = [s.replace(deadline_seconds=_START_SECONDS) if isinstance(s, AwaitCluster) else s for s in plan.steps]
+    short_deadline = {"deadline_seconds": _START_SECONDS}
+    steps = [step.model_copy(update=short_deadline) if isinstance(step, AwaitCluster) else step for step in plan.steps]
     plan = plan.replace(steps=tuple(steps))
     try:
         run_plan(plan, ports, by=AUTHOR, read_facts=lambda: session.current_facts(plan))

@@ -44,7 +44,7 @@ def test_failed_handshake_is_reported_with_its_cause(shared_cluster: LocalCluste
     """gRPC reports only a closed socket. The diagnosis must not depend on the TLS alerts of an etcd version."""
     foreign = create_authority(tmp_path).issue("foreign", serves=False)
     old = shared_cluster.authority.issue("old", **EXPIRED_CLIENT)
-    causes = {
+    causes: dict[str, tuple[dict, list]] = {
         "authority": ({"cacert": foreign.ca}, [foreign.ca]),
         "client-missing": ({"cert": None, "key": None}, []),
         "client-expired": ({"tls": old}, [old.certificate, YESTERDAY.date()]),

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import secrets
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import ExitStack
 
 import pytest
@@ -117,7 +117,7 @@ class Node:
 
 @pytest.fixture(scope="module")
 def healthy_nodes(open_site) -> Iterator[Iterator[Node]]:
-    def generate() -> Iterator[Node]:
+    def generate() -> Generator[Node, None, None]:
         while True:
             with ExitStack() as stack:
                 node = Node(stack.enter_context(open_site(KubeadmSite, 1)))

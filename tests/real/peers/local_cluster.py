@@ -339,6 +339,9 @@ class LocalCluster(local_cluster.LocalCluster):
             valid_for=self.settings.certificates_valid_for,
         )
 
+    def member(self, name: str) -> EtcdProcess:
+        return super().member(name)
+
     def bootstrap(self, *, deadline_seconds: float = 60.0) -> None:
         """Start all members for the first time, and wait until each is healthy and reports a cluster version.
 
