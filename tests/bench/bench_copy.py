@@ -26,7 +26,7 @@ from bench.private_memory import PrivateMemory
 from bench.processor_time import child_cpu_seconds
 from bench.programs import PROGRAM
 from bench.rounds import format_ratio
-from bench.s3_store import BUCKET
+from bench.s3_store import BUCKET, make_writable_bucket
 from real.peers.local_cluster import preferred_etcd_binaries
 from real.peers.s3_server import ADMIN
 from real.peers.weed import WeedS3
@@ -110,9 +110,7 @@ def empty_store(kind: str) -> Iterator[Store]:
             yield Store(directory, directory)
             return
         with WeedS3(Path(directory) / "weed") as server:
-            server.make_bucket(BUCKET)
-            # The first write allocates the bucket's volumes, which must not be part of the measurement.
-            server.client().put_object(Bucket=BUCKET, Key="warm-up", Body=bytes(1 << 20))
+            make_writable_bucket(server, BUCKET)
             yield Store(
                 f"s3://{BUCKET}/etcd?endpoint={server.endpoint}", f":s3,endpoint='{server.endpoint}':{BUCKET}/etcd"
             )
