@@ -3,10 +3,12 @@
 - files/defaults.yaml repeats the default of each section, because a template cannot read values.yaml.
 - files/settings.yaml lists the configuration settings that refer to files, which the chart must mount.
 - files/renamed.yaml lists the former names of values and configuration keys, and the defaults of the renamed values.
+- files/crds/etcdrecoveries.yaml has a generated section, with the spec fields that set the options of a plan.
 """
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Iterator, Mapping
 from functools import reduce
 from operator import getitem
@@ -19,6 +21,8 @@ from etcd_dr import renamed
 from etcd_dr.config.fields import Section
 from etcd_dr.config.helm_values import CREDENTIAL_ASSIGNMENTS, DEFAULT_SECRET_KEYS
 from etcd_dr.config.model import Config
+from etcd_dr.domain.flags import FlagField, SpecField
+from etcd_dr.domain.operator.recovery_fields import SPEC_OPTIONS
 from tools.chart_schema import VALUES, find_section_type
 from tools.chart_values_page import values_text
 
@@ -26,6 +30,11 @@ _CHART = Path(__file__).resolve().parents[1] / "charts" / "etcd-dr"
 DEFAULTS = _CHART / "files" / "defaults.yaml"
 SETTINGS = _CHART / "files" / "settings.yaml"
 RENAMED = _CHART / "files" / "renamed.yaml"
+RECOVERY_CRD = _CHART / "files" / "crds" / "etcdrecoveries.yaml"
+_SPEC_INDENT = " " * 16
+_SPEC_START = f"{_SPEC_INDENT}# Generated from etcd_dr/domain/recovery/options.py by `python -m tools.chart_files`.\n"
+_SPEC_END = f"{_SPEC_INDENT}# End of the generated fields.\n"
+_MAX_SPEC_ITEMS = 16
 _HEADER = "# Generated from {source} by `python -m tools.chart_files`. Do not edit.\n"
 
 
@@ -56,6 +65,27 @@ def renamed_text() -> str:
         entry["default"] = section[entry["current"]]
     config = list(_renamed_keys(renamed.SETTINGS, root="config"))
     return _dump({"values": values, "config": config}, source="etcd_dr/renamed.py and values.yaml")
+
+
+def recovery_crd_text() -> str:
+    text = RECOVERY_CRD.read_text(encoding="utf-8")
+    before = text[: text.index(_SPEC_START)]
+    after = text[text.index(_SPEC_END) :]
+    properties = {field.name: _spec_schema(field, option) for field, option in SPEC_OPTIONS.items()}
+    generated = yaml.dump(properties, sort_keys=False, width=90)
+    return before + _SPEC_START + textwrap.indent(generated, _SPEC_INDENT) + after
+
+
+def _spec_schema(field: SpecField, option: FlagField) -> dict[str, Any]:
+    description = field.description or option.flag.help
+    if option.is_switch:
+        return {"type": "boolean", "description": description}
+    if option.is_repeatable:
+        items = {"type": "string", "minLength": 1, "maxLength": field.max_length}
+        return {"type": "array", "description": description, "maxItems": _MAX_SPEC_ITEMS, "items": items}
+    if option.value_type is int:
+        return {"type": "integer", "format": "int64", "description": description, "minimum": 0}
+    return {"type": "string", "description": description, "maxLength": field.max_length}
 
 
 def _renamed_keys(table: Mapping[str, Mapping[str, str]], *, root: str) -> Iterator[dict[str, Any]]:
@@ -104,3 +134,4 @@ if __name__ == "__main__":
     DEFAULTS.write_text(defaults_text(), encoding="utf-8")
     SETTINGS.write_text(settings_text(), encoding="utf-8")
     RENAMED.write_text(renamed_text(), encoding="utf-8")
+    RECOVERY_CRD.write_text(recovery_crd_text(), encoding="utf-8")

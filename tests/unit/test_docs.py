@@ -51,6 +51,7 @@ ROOT = Path(__file__).parents[2]
         pytest.param(chart_files.DEFAULTS, chart_files.defaults_text, id="chart defaults"),
         pytest.param(chart_files.SETTINGS, chart_files.settings_text, id="chart settings"),
         pytest.param(chart_files.RENAMED, chart_files.renamed_text, id="chart former names"),
+        pytest.param(chart_files.RECOVERY_CRD, chart_files.recovery_crd_text, id="EtcdRecovery spec"),
         pytest.param(README, lambda: render_readme(README.read_text(encoding="utf-8")), id="chart values"),
     ],
 )

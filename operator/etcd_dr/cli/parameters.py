@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 import click
 
+from etcd_dr.domain.flags import TIME_FORMATS, TRUST_UNSIGNED_HELP, FlagField
 from etcd_dr.domain.text import format_duration
 from etcd_dr.errors import UsageError
 from etcd_dr.redaction import REDACTED, is_key_instead_of_path
@@ -27,7 +28,7 @@ def collect_options(name: str, options_class: type[DataclassInstance], *paramete
 
     The decorator also applies `parameters`, so that several commands can share a set of options.
     """
-    fields = [field.name for field in dataclasses.fields(options_class)]
+    fields = [field.name for field in dataclasses.fields(options_class) if field.init]
 
     def decorate(handler: Handler) -> Handler:
         @functools.wraps(handler)
@@ -136,7 +137,23 @@ NON_NEGATIVE = BoundedNumber(int, minimum=0)
 POSITIVE = BoundedNumber(int, minimum=1)
 SECONDS = BoundedNumber(float, minimum=1)
 
-TIME_FORMATS = "such as 10:42, 10m (ago) or 2026-08-20T03:00:00Z"
+_FIELD_TYPES: Mapping[type, click.ParamType[Any]] = {str: click.STRING, int: NON_NEGATIVE, Path: READABLE_PATH}
+
+
+def flag_option(field: FlagField, value_type: click.ParamType[Any] | None = None) -> Decorator:
+    """Return the option that a field declares. `value_type` replaces the usual type for the field's annotation."""
+    flag = field.flag
+    names = (*(flag.spellings or [flag.name]), field.name)
+    if field.is_switch:
+        return click.option(*names, is_flag=True, help=flag.help)
+    return click.option(
+        *names,
+        type=value_type or _FIELD_TYPES[field.value_type],
+        multiple=field.is_repeatable,
+        metavar=flag.metavar,
+        show_default=flag.default_text,
+        help=flag.help,
+    )
 
 
 def revision_option(help_text: str, number_type: BoundedNumber = NON_NEGATIVE) -> Decorator:
@@ -146,12 +163,7 @@ def revision_option(help_text: str, number_type: BoundedNumber = NON_NEGATIVE) -
 read_at_option = click.option("--at", metavar="TIME", help=f"Read the data as of this time, {TIME_FORMATS}.")
 dry_run_option = click.option("--dry-run", is_flag=True, help="Show what would be done without changing anything.")
 yes_option = click.option("--yes", "-y", is_flag=True, help="Skip the confirmation prompt.")
-trust_unsigned_option = click.option(
-    "--trust-unsigned",
-    metavar="ID",
-    multiple=True,
-    help="Use this snapshot even if it has no trusted signature. Can be repeated.",
-)
+trust_unsigned_option = click.option("--trust-unsigned", metavar="ID", multiple=True, help=TRUST_UNSIGNED_HELP)
 kube_context_option = click.option("--kube-context", metavar="NAME", help="Name of the kubeconfig context to use.")
 check_snapshots_option = click.option(
     "--snapshots/--no-snapshots",

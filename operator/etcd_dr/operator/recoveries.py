@@ -87,7 +87,7 @@ from etcd_dr.workflows.recovery.execution.run import (
     unblock_scheduling,
 )
 from etcd_dr.workflows.recovery.execution.safety_copies import copy_old_data
-from etcd_dr.workflows.recovery.planning.choice import RecoveryPlanOptions, parse_plan_choice
+from etcd_dr.workflows.recovery.planning.choice import parse_plan_choice
 from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.session import RecoverySession, require_tls_verification
 from etcd_dr.workflows.recovery.unattended import plan_unattended
@@ -344,7 +344,7 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
         If `spec.hold` is set, pod scheduling is blocked first. The resource's status is updated incrementally, so
         partial results are available even if planning fails.
         """
-        choice = parse_plan_choice(RecoveryPlanOptions(**self._spec.plan_options), now=session.context.clock.now())
+        choice = parse_plan_choice(self._spec.plan_options, now=session.context.clock.now())
         require_tls_verification(session.target)
         _raise_if_locked(session)
         if self._spec.hold and isinstance(session.control_plane, SchedulingBlocker):

@@ -38,11 +38,12 @@ from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, R
 from etcd_dr.domain.recovery.execution.status import RecoveryStatus
 from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.inspection.platform import AssessmentRules
+from etcd_dr.domain.recovery.options import RecoveryPlanOptions
 from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.errors import PlanStale
 from etcd_dr.workflows.journal.status import read_recovery
 from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome, read_recovery_outcome
-from etcd_dr.workflows.recovery.planning.choice import RecoveryPlanOptions, parse_plan_choice
+from etcd_dr.workflows.recovery.planning.choice import parse_plan_choice
 from scenarios.documented_json import examples
 
 
@@ -234,7 +235,7 @@ def test_doing_nothing_has_no_time_estimate() -> None:
 def test_run_command_repeats_the_options_that_selected_the_plan() -> None:
     """Other options would create another plan. The snapshot is specified by ID, because a newer one may appear."""
     point_in_time = parse_plan_choice(
-        RecoveryPlanOptions(at="2026-12-21T10:42:13Z", allow_data_loss=True, lost=["cp 2"]), now=datetime.now(UTC)
+        RecoveryPlanOptions(at="2026-12-21T10:42:13Z", allow_data_loss=True, lost=("cp 2",)), now=datetime.now(UTC)
     )
     member = parse_plan_choice(RecoveryPlanOptions(method=RecoveryMethod.REBUILD, member="cp3"), now=datetime.now(UTC))
     restores = Candidate(

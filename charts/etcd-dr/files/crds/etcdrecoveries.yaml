@@ -78,6 +78,7 @@ spec:
                   description: >-
                     Stop the recovery and undo its steps. The recovered data is moved aside, including any writes made
                     since the recovery.
+                # Generated from etcd_dr/domain/recovery/options.py by `python -m tools.chart_files`.
                 way:
                   type: string
                   description: The recovery method, from status.options. Defaults to the recommended method.
@@ -90,7 +91,10 @@ spec:
                   type: array
                   description: Released PersistentVolumes to reattach to their members.
                   maxItems: 16
-                  items: {type: string, minLength: 1, maxLength: 253}
+                  items:
+                    type: string
+                    minLength: 1
+                    maxLength: 253
                 snapshot:
                   type: string
                   description: The snapshot to restore. Defaults to the newest verified snapshot.
@@ -108,26 +112,43 @@ spec:
                   type: array
                   description: Members that cannot be inspected and whose data you know is permanently lost.
                   maxItems: 16
-                  items: {type: string, minLength: 1, maxLength: 253}
+                  items:
+                    type: string
+                    minLength: 1
+                    maxLength: 253
                 intact:
                   type: array
                   description: Members that cannot be inspected and whose data you know is intact.
                   maxItems: 16
-                  items: {type: string, minLength: 1, maxLength: 253}
+                  items:
+                    type: string
+                    minLength: 1
+                    maxLength: 253
+                foreignSnapshot:
+                  type: boolean
+                  description: Allow a snapshot from a different etcd cluster.
+                otherMinor:
+                  type: boolean
+                  description: Allow a snapshot from a different minor version of etcd.
                 rollBack:
                   type: boolean
-                  description: >-
-                    Allow a restore that discards all writes after the restore point. Required if the cluster has
-                    quorum, or if it can regain quorum but has lost some data.
-                foreignSnapshot: {type: boolean, description: Allow a snapshot from a different etcd cluster.}
-                otherMinor: {type: boolean, description: Allow a snapshot from a different minor version of etcd.}
-                exact: {type: boolean, description: Restore the data without the changes that protect Kubernetes workloads.}
-                noBump: {type: boolean, description: Skip the revision bump. Watch clients will miss events.}
+                  description: Allow a restore that discards all writes after the restore point. Required if
+                    the cluster has quorum, or if it can regain quorum but has lost some data.
+                exact:
+                  type: boolean
+                  description: Restore the data without the changes that protect Kubernetes workloads.
+                noBump:
+                  type: boolean
+                  description: Skip the revision bump. Watch clients will miss events.
                 trustUnsigned:
                   type: array
                   description: IDs of snapshots that can be used even though they have no trusted signature.
                   maxItems: 16
-                  items: {type: string, minLength: 1, maxLength: 253}
+                  items:
+                    type: string
+                    minLength: 1
+                    maxLength: 253
+                # End of the generated fields.
             status:
               type: object
               description: The status of the recovery. Set by the operator.

@@ -22,10 +22,11 @@ from etcd_dr.cli.keys.parameters import KeySourceOptions, escaped_option, from_o
 from etcd_dr.cli.keys.reading import prefix_hint
 from etcd_dr.cli.keys.sources import KeySources
 from etcd_dr.cli.output import LongDocument, Page, hint_block, long_table
-from etcd_dr.cli.parameters import NON_NEGATIVE, POSITIVE, TIME_FORMATS, revision_option, trust_unsigned_option
+from etcd_dr.cli.parameters import NON_NEGATIVE, POSITIVE, revision_option, trust_unsigned_option
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.key_inspection import HistoryGapDocument, KeyEventDocument, KeyHistoryDocument
+from etcd_dr.domain.flags import TIME_FORMATS
 from etcd_dr.domain.keys.history import KeyHistoryEntry, KeyHistoryResult
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.value_text import format_line

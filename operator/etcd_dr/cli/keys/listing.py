@@ -14,10 +14,11 @@ from etcd_dr.cli.keys.options import parse_key_range
 from etcd_dr.cli.keys.parameters import KeysListOptions, selection_options, show_values_option, source_options
 from etcd_dr.cli.keys.reading import no_keys_hint, read_past
 from etcd_dr.cli.output import LongDocument, Page, long_table
-from etcd_dr.cli.parameters import TIME_FORMATS, collect_options
+from etcd_dr.cli.parameters import collect_options
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.key_inspection import KeyListDocument
 from etcd_dr.documents.key_values import KeyRangeDocument, KeyValueDocument
+from etcd_dr.domain.flags import TIME_FORMATS
 from etcd_dr.domain.keys.value_text import format_line
 from etcd_dr.domain.text import format_count, format_size
 from etcd_dr.errors import UsageError

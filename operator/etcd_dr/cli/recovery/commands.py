@@ -61,6 +61,7 @@ from etcd_dr.documents.recovery import (
     RecoveryStatusDocument,
     ReleasedLockDocument,
 )
+from etcd_dr.domain.flags import flag_fields
 from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.execution.journal import (
@@ -71,6 +72,7 @@ from etcd_dr.domain.recovery.execution.journal import (
     plan_document,
 )
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
+from etcd_dr.domain.recovery.options import PlanSettings, RecoveryPlanOptions
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.method_choice import NO_CHOICE, RecoveryChoice, unattended_recovery_hint
 from etcd_dr.domain.recovery.planning.source_choice import format_restore_point_flags
@@ -92,7 +94,7 @@ from etcd_dr.workflows.recovery.execution.run import (
     resume_recovery,
 )
 from etcd_dr.workflows.recovery.execution.safety_copies import copy_old_data
-from etcd_dr.workflows.recovery.planning.choice import RecoveryPlanOptions, parse_plan_choice, parse_statements
+from etcd_dr.workflows.recovery.planning.choice import parse_plan_choice, parse_statements
 from etcd_dr.workflows.recovery.planning.overview import IDENTITY_FLAG
 from etcd_dr.workflows.recovery.restore import restore_cluster, run_saved_plan
 from etcd_dr.workflows.recovery.session import RecoverySession
@@ -153,18 +155,13 @@ def format_plan_flags(choice: RecoveryChoice, chosen: Candidate) -> str:
         words += ["--control-plane-endpoint", options.control_plane_endpoint]
     words += options.enabled_flags
 
-    repeatable = {
-        "--volume": options.volumes,
-        "--restore-file": options.restore_files,
-        "--trust-unsigned": options.trust_unsigned,
-        "--ignore-check": options.ignored_checks,
+    values: dict[str, object] = {"--volume": options.volumes}
+    values |= {
+        field.flag.name: getattr(options, field.name) for field in flag_fields(PlanSettings) if not field.is_switch
     }
-    for flag, values in repeatable.items():
-        for value in values:
-            words += [flag, value]
-    for member, statement in choice.statements.items():
-        words += [f"--assume-{statement.value}", member]
-    return "".join(f" {shlex.quote(word)}" for word in words)
+    values["--ignore-check"] = options.ignored_checks
+    statements = (format_flags({f"--assume-{state.value}": member}) for member, state in choice.statements.items())
+    return "".join(f" {shlex.quote(word)}" for word in words) + format_flags(values) + "".join(statements)
 
 
 @click.command("recover assess", cls=Command, when_stopped=READ_ONLY_HINT)

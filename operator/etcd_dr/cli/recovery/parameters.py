@@ -1,125 +1,76 @@
-"""The options that `restore` and the `recover` commands share."""
+"""The options of `restore` and the `recover` commands. Those that affect the plan are in `domain/recovery/options.py`."""
 
 from __future__ import annotations
 
 import shlex
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import click
 
 from etcd_dr import renamed
-from etcd_dr.cli.parameters import (
-    READABLE_PATH,
-    TIME_FORMATS,
-    collect_options,
-    revision_option,
-    trust_unsigned_option,
-)
+from etcd_dr.cli.parameters import collect_options, flag_option
+from etcd_dr.domain.flags import Flag, flag_fields, format_fields
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
-from etcd_dr.hints import format_flags
-from etcd_dr.workflows.recovery.planning.choice import RecoveryPlanOptions
+from etcd_dr.domain.recovery.options import LEADING_PLAN_OPTIONS, MACHINE_OPTIONS, RecoveryPlanOptions
 
-restore_at_option = click.option("--at", metavar="TIME", help=f"Restore to this point in time, {TIME_FORMATS}.")
-restore_revision_option = revision_option("Restore to this etcd revision.")
-lost_option = click.option(
-    "--assume-lost",
-    "lost",
-    metavar="MEMBER",
-    multiple=True,
-    help="Declare that this member's data is permanently lost. Applies only if etcd-dr cannot inspect the member. "
-    "Can be repeated.",
-)
-intact_option = click.option(
-    "--assume-intact",
-    "intact",
-    metavar="MEMBER",
-    multiple=True,
-    help="Declare that this member's data is intact. Applies only if etcd-dr cannot inspect the member. Can be "
-    "repeated.",
-)
-new_node_option = click.option(
-    "--new-node",
-    metavar="NAME=ADDRESS",
-    multiple=True,
-    help="Add this blank machine to the cluster. If NAME is the name of a member, that member is declared lost. Can be "
-    "repeated.",
-)
-control_plane_endpoint_option = click.option(
-    "--control-plane-endpoint",
-    metavar="HOST[:PORT]",
-    show_default="the cluster's endpoint",
-    help="Change the address of the Kubernetes API. Requires blank kubeadm machines.",
-)
-relax_webhooks_option = click.option(
-    "--relax-webhooks",
-    is_flag=True,
-    help="Let unreachable admission webhooks skip the writes that blank machines need, until the new nodes are ready.",
-)
-allow_cluster_mismatch_option = click.option(
-    "--allow-cluster-mismatch",
-    is_flag=True,
-    help="Allow a snapshot from another etcd cluster.",
-)
-allow_version_mismatch_option = click.option(
-    "--allow-version-mismatch",
-    is_flag=True,
-    help="Allow a snapshot from a minor version of etcd or Kubernetes whose data the nodes do not support.",
-)
-match_snapshot_version_option = click.option(
-    "--match-snapshot-version",
-    is_flag=True,
-    help="Also return etcd and the Kubernetes control plane to the snapshot's version, to undo a kubeadm upgrade.",
-)
-allow_data_loss_option = click.option(
-    "--allow-data-loss",
-    is_flag=True,
-    help="Allow the restore to discard all writes made after the restore point. Required if the cluster has quorum, "
-    "or if it has lost some data but can regain quorum.",
-)
-exact_option = click.option(
-    "--exact",
-    is_flag=True,
-    help="Restore the data exactly, for example after a break-in. Volumes, finished Jobs, newer Nodes and locks are then "
-    "not protected. See `etcd-dr docs workloads`.",
-)
-no_bump_option = click.option(
-    "--no-bump",
-    is_flag=True,
-    help="Do not bump the revision. Watchers will miss events. See `etcd-dr docs recovery-methods/the-revision-bump`.",
-)
-restore_files_option = click.option(
-    "--restore-file",
-    "restore_files",
-    metavar="PATH",
-    multiple=True,
-    help="Replace this file on the nodes with the snapshot's copy. Use `all` to replace all service account keys "
-    "that differ from the snapshot. On nodes with a different CA, `all` replaces every file that differs. Can "
-    "be repeated.",
-)
-ignore_check_option = click.option(
-    "--ignore-check",
-    metavar="NAME",
-    multiple=True,
-    help="Continue although this check fails. The error message shows the name. Can be repeated.",
-)
-verbose_option = click.option(
-    "--verbose", is_flag=True, help="Show details: the evidence, every step, and how each step is verified and undone."
-)
-state_dir_option = click.option(
-    "--state-dir",
-    type=READABLE_PATH,
-    metavar="DIR",
-    show_default="state_dir in the configuration, or ~/.local/state/etcd-dr",
-    help="Directory for recovery journals and data copies.",
-)
-no_store_writes_option = click.option(
-    "--no-store-writes",
-    is_flag=True,
-    help="Continue even if the store is not writable. The recovery runs without a lock and saves no journal or "
-    "snapshots to the store.",
-)
+_LEADING_RESTORE_OPTIONS = ("at", "revision", "dry_run", "allow_data_loss", "yes", *MACHINE_OPTIONS)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreOptions(RecoveryPlanOptions):
+    """The options of a plan, and those that only affect how `restore` runs it."""
+
+    # These are not flags of `restore`. The snapshot is its argument.
+    method: str | None = field(default=RecoveryMethod.RESTORE.value, init=False)
+    member: str | None = field(default=None, init=False)
+    volume: tuple[str, ...] = field(default=(), init=False)
+    snapshot: str | None = None
+
+    dry_run: Annotated[
+        bool,
+        Flag(
+            "--dry-run",
+            "Run all checks of the recovery, and stop before the confirmation. For a healthy cluster, check a full "
+            "restore.",
+        ),
+    ] = False
+    yes: Annotated[
+        bool,
+        Flag(
+            "--yes",
+            "Restore a snapshot without prompts, unless another method loses less data. You must still confirm node "
+            "addresses that come from the store, unless you specify the nodes with --ssh-node.",
+            spellings=("--yes", "-y"),
+        ),
+    ] = False
+    verbose: Annotated[
+        bool, Flag("--verbose", "Show details: the evidence, every step, and how each step is verified and undone.")
+    ] = False
+    state_dir: Annotated[
+        Path | None,
+        Flag(
+            "--state-dir",
+            "Directory for recovery journals and data copies.",
+            metavar="DIR",
+            default_text="state_dir in the configuration, or ~/.local/state/etcd-dr",
+        ),
+    ] = None
+    no_store_writes: Annotated[
+        bool,
+        Flag(
+            "--no-store-writes",
+            "Continue even if the store is not writable. The recovery runs without a lock and saves no journal or "
+            "snapshots to the store.",
+        ),
+    ] = False
+
+    def format_args(self) -> str:
+        """Return the arguments of the restore itself, which do not include `--dry-run`."""
+        argument = "" if self.snapshot is None else f" {shlex.quote(self.snapshot)}"
+        fields = flag_fields(RestoreOptions, first=_LEADING_RESTORE_OPTIONS)
+        return argument + format_fields(replace(self, dry_run=False), fields)
 
 
 class _MethodChoice(click.Choice[str]):
@@ -133,99 +84,29 @@ class _MethodChoice(click.Choice[str]):
         return self._values[super().convert(renamed.RECOVERY_METHODS.get(value, value), param, ctx)]
 
 
+_PLAN_HELP_ORDER = (
+    *LEADING_PLAN_OPTIONS,
+    "relax_webhooks",
+    "allow_cluster_mismatch",
+    "allow_version_mismatch",
+    "match_snapshot_version",
+)
 plan_options = collect_options(
     "plan_flags",
     RecoveryPlanOptions,
-    click.option(
-        "--method",
-        type=_MethodChoice(),
-        metavar="METHOD",
-        show_default="the least destructive method",
-        help="Recovery method: reserve-volumes, start, repair, replace, rebuild or restore.",
+    *(
+        flag_option(option, _MethodChoice() if option.name == "method" else None)
+        for option in flag_fields(RecoveryPlanOptions, first=_PLAN_HELP_ORDER)
     ),
-    click.option("--member", metavar="MEMBER", help="Member to replace, or surviving member to rebuild from."),
-    click.option(
-        "--volume",
-        metavar="NAME",
-        multiple=True,
-        help="Reattach this PersistentVolume to its member. The volume must be in the Released phase. Can be repeated.",
-    ),
-    click.option("--snapshot", metavar="ID", help="Restore this snapshot instead of the latest verified snapshot."),
-    restore_at_option,
-    restore_revision_option,
-    lost_option,
-    intact_option,
-    new_node_option,
-    control_plane_endpoint_option,
-    relax_webhooks_option,
-    allow_cluster_mismatch_option,
-    allow_version_mismatch_option,
-    match_snapshot_version_option,
-    allow_data_loss_option,
-    exact_option,
-    no_bump_option,
-    restore_files_option,
-    trust_unsigned_option,
-    ignore_check_option,
 )
 
+_RESTORE_HELP_ORDER = (*_LEADING_RESTORE_OPTIONS, "relax_webhooks")
+_OPTIONS = {option.name: flag_option(option) for option in flag_fields(RestoreOptions, first=_RESTORE_HELP_ORDER)}
+restore_options = collect_options("options", RestoreOptions, *_OPTIONS.values())
 
-@dataclass(frozen=True, kw_only=True)
-class RestoreOptions:
-    snapshot: str | None
-    at: str | None
-    revision: int | None
-    dry_run: bool
-    allow_data_loss: bool
-    yes: bool
-    lost: tuple[str, ...]
-    intact: tuple[str, ...]
-    new_node: tuple[str, ...]
-    control_plane_endpoint: str | None
-    allow_cluster_mismatch: bool
-    allow_version_mismatch: bool
-    match_snapshot_version: bool
-    exact: bool
-    no_bump: bool
-    relax_webhooks: bool
-    restore_files: tuple[str, ...]
-    trust_unsigned: tuple[str, ...]
-    ignore_check: tuple[str, ...]
-    verbose: bool
-    state_dir: Path | None
-    no_store_writes: bool
-
-    def plan_flags(self) -> RecoveryPlanOptions:
-        """Return the options with which `recover plan` creates the same plan."""
-        shared = {field.name for field in fields(RecoveryPlanOptions)} & vars(self).keys()
-        return RecoveryPlanOptions(
-            method=RecoveryMethod.RESTORE.value, **{name: getattr(self, name) for name in shared}
-        )
-
-    def format_args(self) -> str:
-        """Return the arguments of the restore itself, which do not include `--dry-run`."""
-        argument = "" if self.snapshot is None else f" {shlex.quote(self.snapshot)}"
-        return argument + format_flags(
-            {
-                "--at": self.at,
-                "--revision": self.revision,
-                "--allow-data-loss": self.allow_data_loss,
-                "--yes": self.yes,
-                "--assume-lost": self.lost,
-                "--assume-intact": self.intact,
-                "--new-node": self.new_node,
-                "--control-plane-endpoint": self.control_plane_endpoint,
-                "--allow-cluster-mismatch": self.allow_cluster_mismatch,
-                "--allow-version-mismatch": self.allow_version_mismatch,
-                "--match-snapshot-version": self.match_snapshot_version,
-                "--exact": self.exact,
-                "--no-bump": self.no_bump,
-                "--relax-webhooks": self.relax_webhooks,
-                "--restore-file": self.restore_files,
-                "--trust-unsigned": self.trust_unsigned,
-                "--ignore-check": self.ignore_check,
-                "--verbose": self.verbose,
-                "--state-dir": self.state_dir,
-                "--no-store-writes": self.no_store_writes,
-            }
-        )
+lost_option = _OPTIONS["lost"]
+intact_option = _OPTIONS["intact"]
+new_node_option = _OPTIONS["new_node"]
+verbose_option = _OPTIONS["verbose"]
+state_dir_option = _OPTIONS["state_dir"]
+no_store_writes_option = _OPTIONS["no_store_writes"]

@@ -14,30 +14,9 @@ from etcd_dr.cli.backup_argument import is_backup_path
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.output import Screen
-from etcd_dr.cli.parameters import collect_options, trust_unsigned_option
 from etcd_dr.cli.recovery.dry_run import print_dry_run
 from etcd_dr.cli.recovery.outcome import print_outcome
-from etcd_dr.cli.recovery.parameters import (
-    RestoreOptions,
-    allow_cluster_mismatch_option,
-    allow_data_loss_option,
-    allow_version_mismatch_option,
-    control_plane_endpoint_option,
-    exact_option,
-    ignore_check_option,
-    intact_option,
-    lost_option,
-    match_snapshot_version_option,
-    new_node_option,
-    no_bump_option,
-    no_store_writes_option,
-    relax_webhooks_option,
-    restore_at_option,
-    restore_files_option,
-    restore_revision_option,
-    state_dir_option,
-    verbose_option,
-)
+from etcd_dr.cli.recovery.parameters import RestoreOptions, restore_options
 from etcd_dr.cli.recovery.planned_nodes import hints_for_remaining_nodes
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
@@ -60,38 +39,7 @@ from etcd_dr.workflows.recovery.session import RecoverySession
     required=False,
     help=f"Snapshot ID or ID prefix. By default, the latest verified data is restored. {BACKUP_PATH_HELP}",
 )
-@restore_at_option
-@restore_revision_option
-@click.option(
-    "--dry-run",
-    is_flag=True,
-    help="Run all checks of the recovery, and stop before the confirmation. For a healthy cluster, check a full restore.",
-)
-@allow_data_loss_option
-@click.option(
-    "--yes",
-    "-y",
-    is_flag=True,
-    help="Restore a snapshot without prompts, unless another method loses less data. You must still confirm node "
-    "addresses that come from the store, unless you specify the nodes with --ssh-node.",
-)
-@lost_option
-@intact_option
-@new_node_option
-@control_plane_endpoint_option
-@relax_webhooks_option
-@allow_cluster_mismatch_option
-@allow_version_mismatch_option
-@match_snapshot_version_option
-@exact_option
-@no_bump_option
-@restore_files_option
-@trust_unsigned_option
-@ignore_check_option
-@verbose_option
-@state_dir_option
-@no_store_writes_option
-@collect_options("options", RestoreOptions)
+@restore_options
 @pass_invocation
 def restore(invocation: Invocation, options: RestoreOptions) -> int:
     """Recover the cluster with the least destructive method.
@@ -129,8 +77,7 @@ def restore(invocation: Invocation, options: RestoreOptions) -> int:
     backup = options.snapshot if is_backup_path(invocation, options.snapshot) else None
     if backup is not None:
         RestorePointOptions(snapshot=backup, at=options.at, revision=options.revision).reject_restore_point()
-    flags = options.plan_flags()
-    choice = parse_plan_choice(flags if backup is None else replace(flags, snapshot=None), now=datetime.now(UTC))
+    choice = parse_plan_choice(options if backup is None else replace(options, snapshot=None), now=datetime.now(UTC))
     is_interactive = not options.yes and invocation.stdin.isatty()
     if choice.options.selector is not None:
         invocation.target(queries_members=False).require_store()
@@ -158,7 +105,7 @@ def restore(invocation: Invocation, options: RestoreOptions) -> int:
         lost=() if options.dry_run else _declared_lost(options),  # A dry run has no later probe to rely on.
     ) as session:
         if session.backup_id:
-            choice = parse_plan_choice(replace(flags, snapshot=session.backup_id), now=datetime.now(UTC))
+            choice = parse_plan_choice(replace(options, snapshot=session.backup_id), now=datetime.now(UTC))
             request = replace(request, choice=choice)
         with open_dialog(invocation, session, request, verbose=options.verbose) as dialog:
             result = restore_cluster(session, request, dialog)

@@ -2,43 +2,51 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from pydantic import AwareDatetime, BaseModel, ConfigDict, Field, field_validator
+from pydantic import AwareDatetime, BaseModel, ConfigDict, Field, create_model, field_validator
 from pydantic.alias_generators import to_camel
 
+from etcd_dr.domain.flags import flag_fields
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from etcd_dr.domain.recovery.options import LEADING_PLAN_OPTIONS, RecoveryPlanOptions
 
 
 class _RecoveryResourceModel(BaseModel):
     model_config = ConfigDict(frozen=True, alias_generator=to_camel, validate_by_name=True, serialize_by_alias=True)
 
 
-_OPTION_NAMES = {
-    "roll_back": "allow_data_loss",
-    "foreign_snapshot": "allow_cluster_mismatch",
-    "other_minor": "allow_version_mismatch",
+SPEC_OPTIONS = {
+    option.flag.spec: option
+    for option in flag_fields(RecoveryPlanOptions, first=LEADING_PLAN_OPTIONS)
+    if option.flag.spec is not None
 }
-"""The fields of the custom resource whose names differ from those of the command's options."""
+"""The options of `etcd-dr recover plan` that the spec can set."""
 
 
-class RecoveryPlanSpec(_RecoveryResourceModel):
-    """The spec fields that correspond to the options of `etcd-dr recover plan`."""
+def _plan_fields() -> dict[str, Any]:
+    defaults = RecoveryPlanOptions()
+    definitions = {}
+    for spec_field, option in SPEC_OPTIONS.items():
+        minimum = 0 if option.value_type is int else None
+        definition = Field(default=getattr(defaults, option.name), alias=spec_field.name, ge=minimum)
+        definitions[option.name] = (option.annotation, definition)
+    return definitions
 
-    method: str | None = Field(default=None, alias="way")
-    member: str | None = None
-    volume: tuple[str, ...] = ()
-    snapshot: str | None = None
-    at: str | None = None
-    revision: int | None = Field(default=None, ge=0)
-    lost: tuple[str, ...] = ()
-    intact: tuple[str, ...] = ()
-    roll_back: bool = False
-    foreign_snapshot: bool = False
-    other_minor: bool = False
-    exact: bool = False
-    no_bump: bool = False
-    trust_unsigned: tuple[str, ...] = ()
+
+if TYPE_CHECKING:  # mypy does not accept a base class that is created at run time.
+    _PlanFields = _RecoveryResourceModel
+else:
+    _PlanFields = create_model("_PlanFields", __base__=_RecoveryResourceModel, **_plan_fields())
+
+
+class RecoverySpec(_PlanFields):
+    """The spec, which also has a field for each of `SPEC_OPTIONS`. Read those through `plan_options`."""
+
+    hold: bool = False
+    approved: str = ""
+    retry: int = 0
+    abort: bool = False
 
     @field_validator("method")
     @classmethod
@@ -50,16 +58,9 @@ class RecoveryPlanSpec(_RecoveryResourceModel):
             )
         return text
 
-
-class RecoverySpec(RecoveryPlanSpec):
-    hold: bool = False
-    approved: str = ""
-    retry: int = 0
-    abort: bool = False
-
     @property
-    def plan_options(self) -> dict[str, Any]:
-        return {_OPTION_NAMES.get(name, name): getattr(self, name) for name in RecoveryPlanSpec.model_fields}
+    def plan_options(self) -> RecoveryPlanOptions:
+        return RecoveryPlanOptions(**{option.name: getattr(self, option.name) for option in SPEC_OPTIONS.values()})
 
 
 class RecoveryResourceMember(_RecoveryResourceModel):

@@ -22,14 +22,11 @@ from datetime import datetime, timedelta
 from enum import Enum, auto
 from typing import Any
 
-from pydantic.alias_generators import to_camel
-
-from etcd_dr import renamed
 from etcd_dr.domain.clients.impact import ClientImpact
 from etcd_dr.domain.clients.summary import summary_sections
 from etcd_dr.domain.members.v2_keys import V2_KEYS
 from etcd_dr.domain.operator.recovery_fields import (
-    RecoveryPlanSpec,
+    SPEC_OPTIONS,
     RecoveryResourceAssessment,
     RecoveryResourceDetails,
     RecoveryResourceMember,
@@ -68,8 +65,7 @@ _MAX_PLAN_AGE = timedelta(hours=1)
 As long as the cluster accepts writes, the actual data loss keeps growing beyond the plan's estimate.
 """
 _CANDIDATE_FIELDS = ("way", "member", "volume", "snapshot", "at", "revision", "rollBack")
-_SPEC_NAMES = {current: former for former, current in renamed.OPTIONS["recover plan"].items()}
-"""The fields of the spec have the former names of the options."""
+_SPEC_FIELDS = {option.flag.name: spec_field for spec_field, option in SPEC_OPTIONS.items()}
 _RESUME_OR_ABORT_COMMAND = re.compile(r"etcd-dr recover (resume|abort) [\w-]+")
 
 
@@ -183,20 +179,20 @@ def _retry_command(request: RequestResource) -> str:
 def _selection_command(request: RequestResource, candidate: Candidate) -> str:
     current_spec = spec_of(request).model_dump(exclude_defaults=True)
     spec_fields: dict[str, Any] = {key: None for key in _CANDIDATE_FIELDS if key in current_spec}
-    defaults = RecoveryPlanSpec().model_dump()
-    for flag, *values in map(shlex.split, candidate.command.split(" --")[1:]):
-        key = to_camel(_SPEC_NAMES.get(f"--{flag}", flag).removeprefix("--").replace("-", "_"))
-        if key in defaults:
-            if defaults[key] == ():
-                spec_fields[key] = [*(spec_fields.get(key, current_spec.get(key)) or ()), *values]
-            elif not values:
-                spec_fields[key] = True
-            elif key == "revision":
-                spec_fields[key] = int(values[0])
-            elif key == "way":
-                spec_fields[key] = next(method.value for method in RecoveryMethod if method.option_value == values[0])
-            else:
-                spec_fields[key] = values[0]
+    for name, *values in map(shlex.split, candidate.command.split(" --")[1:]):
+        spec_field = _SPEC_FIELDS.get(f"--{name}")
+        if spec_field is None:
+            continue
+        key = spec_field.name
+        option = SPEC_OPTIONS[spec_field]
+        if option.is_repeatable:
+            spec_fields[key] = [*(spec_fields.get(key, current_spec.get(key)) or ()), *values]
+        elif option.is_switch:
+            spec_fields[key] = True
+        elif option.name == "method":
+            spec_fields[key] = next(method.value for method in RecoveryMethod if method.option_value == values[0])
+        else:
+            spec_fields[key] = option.value_type(values[0])
     return patch_command(request, spec_fields) if spec_fields and candidate.command else ""
 
 

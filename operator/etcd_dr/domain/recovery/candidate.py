@@ -17,9 +17,11 @@ from pydantic import AwareDatetime, BaseModel, ConfigDict, Field
 
 from etcd_dr import renamed
 from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.flags import flag_fields
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.data_loss.discarded_writes import DiscardedWrites
 from etcd_dr.domain.recovery.data_loss.losses import Loss, RecoveryRecord
+from etcd_dr.domain.recovery.options import PlanSettings
 from etcd_dr.domain.snapshots.selection import Selector
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.hints import ShellCommand, hint
@@ -236,40 +238,23 @@ class Candidate(BaseModel):
         return " ".join(parts)
 
 
+_LEADING_SWITCHES = ("allow_cluster_mismatch", "allow_version_mismatch", "allow_data_loss", "exact")
 SWITCH_FIELDS = {
-    "--allow-cluster-mismatch": "allow_cluster_mismatch",
-    "--allow-version-mismatch": "allow_version_mismatch",
-    "--allow-data-loss": "allow_data_loss",
-    "--exact": "exact",
-    "--match-snapshot-version": "match_snapshot_version",
-    "--no-bump": "no_bump",
-    "--relax-webhooks": "relax_webhooks",
+    switch.flag.name: switch.name for switch in flag_fields(PlanSettings, first=_LEADING_SWITCHES) if switch.is_switch
 }
 """The field of `PlanOptions` that each option without a value sets."""
 
 
 @dataclass(frozen=True, slots=True)
-class PlanOptions:
-    """Recovery planning options, which correspond to the flags of `recover plan`.
+class PlanOptions(PlanSettings):
+    """The validated options of a plan. The fields of this class are converted from `RecoveryPlanOptions`.
 
-    - `method` and `member` select a recovery candidate. They cannot force the use of a blocked candidate.
-    - `allow_data_loss` allows a restore even if the cluster has quorum or could regain it with data loss. All writes after
-      the restore point are discarded.
-    - `restore_files` lists the control-plane files to restore on the nodes. The value `all` selects every changed file.
+    `method` and `member` select a recovery candidate. They cannot force the use of a blocked candidate.
     """
 
     method: RecoveryMethod | None = None
     member: str = ""
     selector: Selector | None = None
-    allow_cluster_mismatch: bool = False
-    allow_data_loss: bool = False
-    allow_version_mismatch: bool = False
-    exact: bool = False
-    match_snapshot_version: bool = False
-    no_bump: bool = False
-    relax_webhooks: bool = False
-    restore_files: tuple[str, ...] = ()
-    trust_unsigned: tuple[str, ...] = ()
     volumes: tuple[str, ...] = ()
     control_plane_endpoint: str = ""
     ignored_checks: tuple[str, ...] = ()

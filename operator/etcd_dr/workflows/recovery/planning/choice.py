@@ -3,69 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import fields
 from datetime import datetime
 
 from etcd_dr.domain.nodes.api_endpoint import parse_api_endpoint
 from etcd_dr.domain.recovery.assessment import UserDeclaration
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.checks.blockers import parse_ignored_checks
+from etcd_dr.domain.recovery.options import PlanSettings, RecoveryPlanOptions
 from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
 from etcd_dr.domain.snapshots.selection import selector_from_options
 from etcd_dr.errors import UsageError
-from etcd_dr.hints import format_flags
-
-
-@dataclass(frozen=True, kw_only=True)
-class RecoveryPlanOptions:
-    """Options that declare the state of members and select the recovery method and restore point."""
-
-    method: str | None = None
-    member: str | None = None
-    volume: Sequence[str] = ()
-    snapshot: str | None = None
-    at: str | None = None
-    revision: int | None = None
-    lost: Sequence[str] = ()
-    intact: Sequence[str] = ()
-    new_node: Sequence[str] = ()
-    control_plane_endpoint: str | None = None
-    allow_cluster_mismatch: bool = False
-    allow_version_mismatch: bool = False
-    allow_data_loss: bool = False
-    match_snapshot_version: bool = False
-    exact: bool = False
-    no_bump: bool = False
-    relax_webhooks: bool = False
-    restore_files: Sequence[str] = ()
-    trust_unsigned: Sequence[str] = ()
-    ignore_check: Sequence[str] = ()
-
-    def format_args(self) -> str:
-        return format_flags(
-            {
-                "--method": self.method,
-                "--member": self.member,
-                "--volume": self.volume,
-                "--snapshot": self.snapshot,
-                "--at": self.at,
-                "--revision": self.revision,
-                "--assume-lost": self.lost,
-                "--assume-intact": self.intact,
-                "--new-node": self.new_node,
-                "--control-plane-endpoint": self.control_plane_endpoint,
-                "--allow-cluster-mismatch": self.allow_cluster_mismatch,
-                "--allow-version-mismatch": self.allow_version_mismatch,
-                "--allow-data-loss": self.allow_data_loss,
-                "--match-snapshot-version": self.match_snapshot_version,
-                "--exact": self.exact,
-                "--no-bump": self.no_bump,
-                "--relax-webhooks": self.relax_webhooks,
-                "--restore-file": self.restore_files,
-                "--trust-unsigned": self.trust_unsigned,
-                "--ignore-check": self.ignore_check,
-            }
-        )
 
 
 def parse_statements(lost: Sequence[str], intact: Sequence[str]) -> Mapping[str, UserDeclaration]:
@@ -111,19 +59,11 @@ def parse_plan_choice(flags: RecoveryPlanOptions, *, now: datetime) -> RecoveryC
         else method,
         member=flags.member or "",
         selector=selector_from_options(flags.snapshot, at=flags.at, revision=flags.revision, now=now),
-        allow_cluster_mismatch=flags.allow_cluster_mismatch,
-        allow_data_loss=flags.allow_data_loss,
-        allow_version_mismatch=flags.allow_version_mismatch,
-        match_snapshot_version=flags.match_snapshot_version,
-        exact=flags.exact,
-        no_bump=flags.no_bump,
-        relax_webhooks=flags.relax_webhooks,
-        restore_files=tuple(flags.restore_files),
-        trust_unsigned=tuple(flags.trust_unsigned),
         ignored_checks=parse_ignored_checks(flags.ignore_check),
         volumes=tuple(dict.fromkeys(flags.volume)),
         control_plane_endpoint=""
         if flags.control_plane_endpoint is None
         else parse_api_endpoint(flags.control_plane_endpoint),
+        **{field.name: getattr(flags, field.name) for field in fields(PlanSettings)},
     )
     return RecoveryChoice(parse_statements(flags.lost, flags.intact), options, flags.format_args())
