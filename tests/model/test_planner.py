@@ -106,6 +106,7 @@ _TALOS_CLUSTERS = [
 _TALOS_WORLDS = sorted({*_QUICK_WORLDS, *product(_TALOS_CLUSTERS, STORE_STATES)})
 
 
+@pytest.mark.suite("model")
 @pytest.mark.usefixtures("assess_without_threads", "cached_yaml")
 @pytest.mark.parametrize(("members", "store"), _TALOS_WORLDS, ids=label)
 def test_sampled_states_on_talos(members: tuple[str, ...], store: str) -> None:

@@ -59,6 +59,7 @@ _QUICK_SEQUENCES = [
 ]
 
 
+@pytest.mark.suite("model")
 @pytest.mark.parametrize("events", _QUICK_SEQUENCES, ids=label)
 def test_sampled_sequences(events: tuple[str, ...], tmp_path: Path) -> None:
     Player(tmp_path).play(events)

@@ -179,6 +179,7 @@ def test_waits_for_partitioned_members_without_changing_them(tmp_path: Path) -> 
     assert not healed.nodes_that_received("Reset", "Reboot")
 
 
+@pytest.mark.suite("model")
 @pytest.mark.parametrize(("shape", "condition", "node"), list(cases()))
 def test_doomed_plan_wipes_nothing(shape: Shape, condition: Condition, node: str, tmp_path: Path) -> None:
     cluster = TalosExecution(shape.world, tmp_path)
