@@ -19,6 +19,8 @@ from fakes.served_etcd import serve_cluster
 from real.peers.mock_s3 import MockRequest, Quirk, rejects_requests
 from real.store_settings import system_context
 
+pytestmark = pytest.mark.suite("stores")
+
 SCHEDULE = {"cron": "@hourly"}
 on_s3 = pytest.mark.parametrize("admin", [MockS3Admin], indirect=True)
 with_and_without_snapshots = pytest.mark.parametrize("has_snapshots", [False, True], ids=["empty", "with snapshots"])
