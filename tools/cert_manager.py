@@ -1,4 +1,4 @@
-"""Installs cert-manager's controllers and CustomResourceDefinitions in the shared cache, for the `addons` suite."""
+"""Installs cert-manager's controllers and CustomResourceDefinitions in the shared cache, for the `workloads` suite."""
 
 from __future__ import annotations
 

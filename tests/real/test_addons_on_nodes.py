@@ -17,12 +17,12 @@ from real.kubeadm.user import User
 from skips import skip_for_missing_program
 from tools.cert_manager import find as find_cert_manager
 
-pytestmark = [pytest.mark.suite("addons"), pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.suite("workloads"), pytest.mark.timeout(1800)]
 
 
 @pytest.fixture
 def cert_manager_build() -> Path:
-    reason = "cert-manager is not installed: run `make tools SUITE=addons`"
+    reason = "cert-manager is not installed: run `make tools SUITE=workloads`"
     return find_cert_manager(os.environ) or skip_for_missing_program(reason)
 
 

@@ -149,7 +149,7 @@ def boot_with_a_joined_machine_as_leader(site: ProductionSite) -> None:
     manifest.write_bytes(body)
 
 
-@pytest.mark.suite("reprovision-faults")
+@pytest.mark.suite("reprovision-resume")
 def test_resumes_on_another_machine_after_the_new_machines_lose_power(make_site: Callable[..., ProductionSite]) -> None:
     site = make_site(ProductionSite, 3)
     user = site.save_snapshot()
@@ -166,7 +166,6 @@ def test_resumes_on_another_machine_after_the_new_machines_lose_power(make_site:
     site.assert_same_cluster(SAME_NAMES)
 
 
-@pytest.mark.suite("reprovision-abort")
 @pytest.mark.parametrize("lost", [["cp3"], ["cp2", "cp3"], ["cp1", "cp2", "cp3"]], ids=["minority", "majority", "all"])
 def test_abort_makes_the_machines_blank_again(make_site: Callable[..., ProductionSite], lost: list[str]) -> None:
     site = make_site(ProductionSite, 3)

@@ -118,7 +118,6 @@ def test_undoes_a_complete_and_a_partial_upgrade_of_three_nodes(
     site.assert_runs(site.old)
 
 
-@pytest.mark.suite("rollback-resume")
 @pytest.mark.timeout(4800)
 def test_rollback_that_is_killed_at_each_new_step_aborts_or_resumes(make_site: Callable[..., UpgradeSite]) -> None:
     site = make_site(UpgradeSite, 3)

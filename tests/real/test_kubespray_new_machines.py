@@ -17,7 +17,7 @@ from real.kubeadm.reprovisioning import (
     task_commands,
 )
 
-pytestmark = [pytest.mark.suite("kubespray-reprovision"), pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.suite("kubespray"), pytest.mark.timeout(2400)]
 
 
 def test_replaces_all_machines_and_then_some_of_them(make_site: Callable[..., KubespraySite]) -> None:

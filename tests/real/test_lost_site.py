@@ -17,7 +17,7 @@ from real.kubeadm.reprovisioning import FLAGS, assert_blank, fail, last_report, 
 from real.kubeadm.sites import CREDENTIALS
 from real.kubeadm.user import User
 
-pytestmark = [pytest.mark.suite("reprovision-site"), pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.suite("reprovision-faults"), pytest.mark.timeout(2400)]
 
 
 class SiteWithKms(ProductionSite):
@@ -88,6 +88,7 @@ def test_reprovisions_a_lost_site_and_joins_a_worker_by_the_printed_commands(
     hardening.assert_still_hardened(site, screen)
 
 
+@pytest.mark.suite("reprovision-endpoints")
 def test_moves_to_another_endpoint_and_prints_the_webhook_change_that_it_may_not_make(
     make_site: Callable[..., ProductionSite],
 ) -> None:
