@@ -3,7 +3,8 @@
 All snapshot verification depends on this package, which guarantees the following:
 
 - The package needs only a file or a buffer. It uses no network and no configuration.
-- Only the `extending` module modifies a database, and it works on a copy that the caller created for that purpose.
+- Only the `extending` and `transactions` modules modify a database. They work on a copy that the caller created for
+  that purpose.
 - If the input is damaged or malicious, `examine` reports findings and the other functions raise SnapshotDamaged. Such
   input never causes a different exception, a crash or a hang. The run time is linear in the file size.
 - Only the `salvage` module returns keys from a damaged file, together with the revisions that may be missing.
