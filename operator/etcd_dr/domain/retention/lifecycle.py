@@ -1,4 +1,13 @@
-"""Finds bucket lifecycle rules that would delete or archive objects still under retention."""
+"""Finds bucket lifecycle rules that would delete or archive objects still under retention.
+
+- Without a policy, every rule that matches the snapshots is a conflict. For health checks, the same applies while any
+  snapshot is pinned.
+- Filters are compared with the cluster's folder, the store's `tags` setting and the sizes of the stored objects.
+  Without objects, a size filter is assumed to match.
+- The adapters omit disabled rules, rules for noncurrent versions, and transitions to classes with instant access.
+- For Cloud Storage, suffixes, creation dates and storage classes are evaluated too. Rules that require a custom time
+  are ignored, and any other condition, including a size, is assumed to match.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,15 @@
 
 Undo records follow the snapshots: a job expires after the snapshots of its time have been deleted. The rule depends only
 on a store's contents. Copying applies it too, so a pruned job is not copied back, whichever policy pruned it.
+
+A job is deleted from a store if the retention policy has at least one rule, and all of these conditions are true for
+the job's last run:
+
+- The store no longer holds any snapshot that was taken before the run.
+- etcd-dr has deleted a snapshot that was taken after the run.
+- The run is more than `MIN_UNDO_RETENTION` older than the newest verified snapshot.
+
+Locked and unreadable records are kept.
 """
 
 from __future__ import annotations
