@@ -4,6 +4,9 @@ The nodes, the S3 server and etcd-dr share this machine's CPUs, so dedicated nod
 start of the same nodes with their data in place, timed from the first etcd process. It includes no download, shutdown,
 copying or verification. Run `make tools SUITE=cluster` first.
 
+etcd-dr starts the API servers only after it has verified etcd, because they would otherwise write to a cluster that
+might still be discarded.
+
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_kubeadm.py [--smallest]
 """
 

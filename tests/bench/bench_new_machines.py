@@ -7,6 +7,10 @@ empty cluster, and includes no download, verification or snapshot. All machines 
 The time until the cluster is recovered runs from the start of the command to the end of the last step. The entire
 command also waits for the workloads, which the baseline does not have. Each restore prints its timeline to stderr.
 
+etcd-dr waits for connections to the lost machines to fail, because one that returns may have newer data. It probes them
+at the start, before the switch, during the verification and at the end. Each probe must see the state at its own point
+in the recovery, so the probes cannot be combined.
+
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_new_machines.py [--cases 1 2 3] [--smallest]
 """
 

@@ -11,6 +11,8 @@ With `--megabits`, the members are behind ssh servers that share a link of that 
 time is measured until a member serves a linearizable read. This baseline copies the compressed snapshot to each node,
 and then unpacks it, restores it and starts etcd, on all nodes in parallel. This mode needs root and zstd.
 
+For a small database, most of etcd-dr's time is a fixed CPU cost, so running more steps at once gains little on two CPUs.
+
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_recovery.py [--rounds 5] [--only NAME] [--smallest]
         [--snapshot FILE] [--megabits 100 0] [--without zstd gzip]
 """

@@ -5,6 +5,9 @@ of `--snapshot FILE`. The outage is the longest time in which no member serves a
 the followers, stops the leader, and starts all members. With a link speed, the ssh connections share that bandwidth.
 The benchmark needs root, because it runs in its own network namespace.
 
+The old cluster keeps serving during the upload. The additional outage comes from ssh commands, so it does not shrink
+with the database.
+
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_rollback.py [--rounds 3] [--megabits 0 100] [--snapshot FILE]
 """
 

@@ -1,7 +1,8 @@
 """Compares `etcd-dr restore --dry-run` with the same dry run without the comparison of workloads.
 
 The cluster has 5,000 Nodes and 150,000 pods, or the keys of `--snapshot FILE`. After its snapshot, 5% of the objects
-change: a third each are modified, deleted, and created under another name.
+change: a third each are modified, deleted, and created under another name. A dry run compares once. A restore
+compares twice, before it stops the cluster.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_workloads.py [--rounds 3] [--nodes 5000] [--snapshot FILE]
 """
