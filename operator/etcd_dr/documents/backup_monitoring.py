@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Self
 
-from etcd_dr.documents.base import ExactTimestamp, JsonDocument, Number
+from etcd_dr.documents.base import DocumentOf, ExactTimestamp, JsonDocument, Number
 from etcd_dr.domain.external_backups.evaluation import find_padding_warning
 from etcd_dr.domain.external_backups.ledger import BadFile
 from etcd_dr.domain.external_backups.padding import PaddingWarning
@@ -13,15 +13,11 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
 
 
-class ExternalBackupWarningDocument(JsonDocument):
+class ExternalBackupWarningDocument(DocumentOf[PaddingWarning]):
     code: str
     summary: str
     next_step: str
     command: str
-
-    @classmethod
-    def of(cls, warning: PaddingWarning) -> Self:
-        return cls(code=warning.code, summary=warning.summary, next_step=warning.next_step, command=warning.command)
 
 
 class ExternalBackupFileDocument(JsonDocument):

@@ -1,9 +1,9 @@
-"""The base class and the field types of JSON documents."""
+"""The base classes and the field types of JSON documents."""
 
 from __future__ import annotations
 
 from datetime import datetime, timedelta
-from typing import Annotated, Any
+from typing import Annotated, Any, Generic, Self, TypeVar
 
 from pydantic import BaseModel, ConfigDict, Field, PlainSerializer
 
@@ -24,6 +24,8 @@ Duration = Annotated[timedelta, PlainSerializer(lambda duration: round(duration.
 EtcdId = Annotated[int, PlainSerializer(format_etcd_id)]
 """A member or cluster ID. It is serialized in hexadecimal, because JSON numbers lose precision above 2^53."""
 
+_SourceT = TypeVar("_SourceT")
+
 
 def only_with_copies() -> Any:
     """Declare a list that is omitted from the JSON output if the cluster has only one store."""
@@ -38,3 +40,18 @@ class JsonDocument(BaseModel):
 
     def to_dict(self) -> dict[str, Any]:
         return self.model_dump(mode="json")
+
+
+class DocumentOf(JsonDocument, Generic[_SourceT]):
+    """A document whose fields are copied from the attributes of one domain object.
+
+    Each field reads the attribute with the same name, or the one that its `validation_alias` specifies. A nested
+    document must also be a `DocumentOf`. mypy cannot check these copies, so tests/unit/test_documents.py compares the
+    name and the type of each field with the source type.
+    """
+
+    model_config = ConfigDict(from_attributes=True)
+
+    @classmethod
+    def of(cls, source: _SourceT) -> Self:
+        return cls.model_validate(source)

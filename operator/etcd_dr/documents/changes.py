@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Self
-
-from etcd_dr.documents.base import JsonDocument, Timestamp
+from etcd_dr.documents.base import DocumentOf, JsonDocument, Timestamp
 from etcd_dr.domain.changes.change_log import RecoveryWindow
 
 
@@ -13,22 +11,13 @@ class TimeRangeDocument(JsonDocument):
     until: Timestamp
 
 
-class CoveredRangeDocument(JsonDocument):
+class CoveredRangeDocument(DocumentOf[RecoveryWindow]):
     """A period for which point-in-time recovery is possible."""
 
     since: Timestamp
     until: Timestamp
     first_revision: int
     last_revision: int
-
-    @classmethod
-    def of(cls, covered: RecoveryWindow) -> Self:
-        return cls(
-            since=covered.since,
-            until=covered.until,
-            first_revision=covered.first_revision,
-            last_revision=covered.last_revision,
-        )
 
 
 class ChangeLogCoverageDocument(JsonDocument):

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Self
+from pydantic import Field
 
-from etcd_dr.documents.base import EtcdId, ExactTimestamp, JsonDocument, Number, Seconds
+from etcd_dr.documents.base import DocumentOf, EtcdId, ExactTimestamp, Number, Seconds
 from etcd_dr.documents.common import FindingDocument
 from etcd_dr.documents.defragmentation import DefragmentationDocument
 from etcd_dr.domain.findings import Severity
@@ -13,7 +13,7 @@ from etcd_dr.domain.members.observation import Certificate, CertificateRole
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 
 
-class QuorumDocument(JsonDocument):
+class QuorumDocument(DocumentOf[Quorum]):
     verdict: QuorumVerdict
     reason: str
     voters: int | None
@@ -24,27 +24,13 @@ class QuorumDocument(JsonDocument):
     view_is_partial: bool
     would_tell: str
 
-    @classmethod
-    def of(cls, quorum: Quorum) -> Self:
-        return cls(
-            verdict=quorum.verdict,
-            reason=quorum.reason,
-            voters=quorum.voters,
-            needed=quorum.needed,
-            answering=quorum.answering,
-            agreeing=quorum.agreeing,
-            tolerance=quorum.tolerance,
-            view_is_partial=quorum.view_is_partial,
-            would_tell=quorum.would_tell,
-        )
 
-
-class MemberHealthDocument(JsonDocument):
+class MemberHealthDocument(DocumentOf[MemberHealth]):
     """The health of one member. Latency and clock measurements are not rounded."""
 
     label: str
     role: MemberRole
-    answers: bool
+    answers: bool = Field(validation_alias="is_reachable")
     endpoint: str | None
     member_id: EtcdId | None
     is_configured: bool
@@ -54,7 +40,7 @@ class MemberHealthDocument(JsonDocument):
     failure: str
     version: str | None
     has_leader: bool | None
-    answers_quorum_read: bool | None
+    answers_quorum_read: bool | None = Field(validation_alias="serves_quorum_reads")
     revision: int | None
     revision_lag: int | None
     raft_term: int | None
@@ -69,39 +55,8 @@ class MemberHealthDocument(JsonDocument):
     certificate_not_after: ExactTimestamp | None
     alarms: tuple[str, ...]
 
-    @classmethod
-    def of(cls, member: MemberHealth) -> Self:
-        return cls(
-            label=member.label,
-            role=member.role,
-            answers=member.is_reachable,
-            endpoint=member.endpoint,
-            member_id=member.member_id,
-            is_configured=member.is_configured,
-            peer_urls=member.peer_urls,
-            client_urls=member.client_urls,
-            failure_code=member.failure_code,
-            failure=member.failure,
-            version=member.version,
-            has_leader=member.has_leader,
-            answers_quorum_read=member.serves_quorum_reads,
-            revision=member.revision,
-            revision_lag=member.revision_lag,
-            raft_term=member.raft_term,
-            raft_applied_index=member.raft_applied_index,
-            applied_lag=member.applied_lag,
-            db_size_bytes=member.db_size_bytes,
-            db_in_use_bytes=member.db_in_use_bytes,
-            db_quota_bytes=member.db_quota_bytes,
-            round_trip_seconds=member.round_trip_seconds,
-            clock_offset_seconds=member.clock_offset_seconds,
-            clock_resolution_seconds=member.clock_resolution_seconds,
-            certificate_not_after=member.certificate_not_after,
-            alarms=member.alarms,
-        )
 
-
-class CertificateDocument(JsonDocument):
+class CertificateDocument(DocumentOf[Certificate]):
     role: CertificateRole
     subject: str
     issuer: str
@@ -112,41 +67,19 @@ class CertificateDocument(JsonDocument):
     key_id: str
     issuer_key_id: str
 
-    @classmethod
-    def of(cls, certificate: Certificate) -> Self:
-        return cls(
-            role=certificate.role,
-            subject=certificate.subject,
-            issuer=certificate.issuer,
-            serial=certificate.serial,
-            not_before=certificate.not_before,
-            not_after=certificate.not_after,
-            source=certificate.source,
-            key_id=certificate.key_id,
-            issuer_key_id=certificate.issuer_key_id,
-        )
 
-
-class MemberListDocument(JsonDocument):
+class MemberListDocument(DocumentOf[HealthReport]):
     cluster: str
     cluster_id: EtcdId | None
     members: list[MemberHealthDocument]
 
-    @classmethod
-    def of(cls, report: HealthReport) -> Self:
-        return cls(
-            cluster=report.cluster,
-            cluster_id=report.cluster_id,
-            members=[MemberHealthDocument.of(member) for member in report.members],
-        )
 
-
-class HealthDocument(JsonDocument):
+class HealthDocument(DocumentOf[HealthReport]):
     version: int = 1
     cluster: str
     cluster_id: EtcdId | None
     taken_at: ExactTimestamp
-    duration_seconds: Seconds
+    duration_seconds: Seconds = Field(validation_alias="seconds")
     severity: Severity
     exit_status: int
     summary: str
@@ -155,20 +88,3 @@ class HealthDocument(JsonDocument):
     findings: list[FindingDocument]
     certificates: list[CertificateDocument]
     defragmented: list[DefragmentationDocument]
-
-    @classmethod
-    def of(cls, report: HealthReport) -> Self:
-        return cls(
-            cluster=report.cluster,
-            cluster_id=report.cluster_id,
-            taken_at=report.taken_at,
-            duration_seconds=report.seconds,
-            severity=report.severity,
-            exit_status=report.exit_status,
-            summary=report.summary,
-            quorum=QuorumDocument.of(report.quorum),
-            members=[MemberHealthDocument.of(member) for member in report.members],
-            findings=[FindingDocument.of(finding) for finding in report.findings],
-            certificates=[CertificateDocument.of(certificate) for certificate in report.certificates],
-            defragmented=[DefragmentationDocument.of(result) for result in report.defragmented],
-        )

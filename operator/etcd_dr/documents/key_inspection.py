@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Literal, Self
 
-from etcd_dr.documents.base import EtcdId, ExactTimestamp, JsonDocument
+from etcd_dr.documents.base import DocumentOf, EtcdId, ExactTimestamp, JsonDocument
 from etcd_dr.documents.key_values import Base64, KeyRangeDocument, KeyValueDocument
 from etcd_dr.domain.keys.comparison import KeyComparison, KeyDiffState
 from etcd_dr.domain.keys.damage import DatabaseDamage
@@ -54,14 +54,10 @@ class KeyListDocument(JsonDocument):
     kvs: Sequence[KeyValueDocument] = ()
 
 
-class HistoryGapDocument(JsonDocument):
+class HistoryGapDocument(DocumentOf[HistoryGap]):
     first_revision: int | None
     last_revision: int | None
     reason: str
-
-    @classmethod
-    def of(cls, gap: HistoryGap) -> Self:
-        return cls(first_revision=gap.first_revision, last_revision=gap.last_revision, reason=gap.reason)
 
 
 class ListedDeletionDocument(JsonDocument):

@@ -7,7 +7,7 @@ from typing import Annotated, Self
 
 from pydantic import Field, PlainSerializer
 
-from etcd_dr.documents.base import JsonDocument
+from etcd_dr.documents.base import DocumentOf, JsonDocument
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.keys.ranges import KeyRange
 
@@ -20,13 +20,9 @@ Base64 = Annotated[bytes, PlainSerializer(encode_base64)]
 """Bytes that are serialized in standard base64."""
 
 
-class KeyRangeDocument(JsonDocument):
+class KeyRangeDocument(DocumentOf[KeyRange]):
     prefix: Base64
     is_single_key: bool
-
-    @classmethod
-    def of(cls, key_range: KeyRange) -> Self:
-        return cls(prefix=key_range.prefix, is_single_key=key_range.is_single_key)
 
 
 class KeyValueDocument(JsonDocument):

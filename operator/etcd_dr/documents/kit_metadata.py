@@ -4,17 +4,13 @@ from __future__ import annotations
 
 from typing import Literal, Self
 
-from etcd_dr.documents.base import JsonDocument, only_with_copies
+from etcd_dr.documents.base import DocumentOf, JsonDocument, only_with_copies
 from etcd_dr.domain.readiness.kit import KitArchive, KitFacts, KitStore
 
 
-class KitArchiveDocument(JsonDocument):
+class KitArchiveDocument(DocumentOf[KitArchive]):
     name: str
     unpacked_bytes: int
-
-    @classmethod
-    def of(cls, archive: KitArchive) -> Self:
-        return cls(name=archive.name, unpacked_bytes=archive.unpacked_bytes)
 
 
 class KitStoreDocument(JsonDocument):

@@ -6,7 +6,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Self
 
-from etcd_dr.documents.base import Duration, JsonDocument, Number, Seconds, Timestamp
+from pydantic import Field
+
+from etcd_dr.documents.base import DocumentOf, Duration, JsonDocument, Number, Seconds, Timestamp
 from etcd_dr.documents.readiness import Ratio
 from etcd_dr.domain.monthly_report.report import (
     REPORT_SIGNATURE_NAMESPACE,
@@ -25,25 +27,17 @@ from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.errors import EtcdDrError
 
 
-class RemovalCountDocument(JsonDocument):
+class RemovalCountDocument(DocumentOf[RemovalCount]):
     """The number of deleted snapshots, grouped by who deleted them and why."""
 
     by: str
     reason: str
     count: int
 
-    @classmethod
-    def of(cls, removals: RemovalCount) -> Self:
-        return cls(by=removals.by, reason=removals.reason, count=removals.count)
 
-
-class ExcludedSnapshotDocument(JsonDocument):
+class ExcludedSnapshotDocument(DocumentOf[ExcludedSnapshot]):
     snapshot_id: str
     text: str
-
-    @classmethod
-    def of(cls, snapshot: ExcludedSnapshot) -> Self:
-        return cls(snapshot_id=snapshot.snapshot_id, text=snapshot.text)
 
 
 class SignerCountDocument(JsonDocument):
@@ -56,14 +50,10 @@ class PlatformCountDocument(JsonDocument):
     count: int
 
 
-class DailySnapshotsDocument(JsonDocument):
-    begin: Timestamp
+class DailySnapshotsDocument(DocumentOf[DailySnapshotCount]):
+    begin: Timestamp = Field(validation_alias="start")
     taken: int
-    proven: int
-
-    @classmethod
-    def of(cls, day: DailySnapshotCount) -> Self:
-        return cls(begin=day.start, taken=day.taken, proven=day.verified)
+    proven: int = Field(validation_alias="verified")
 
 
 class MonthlySnapshotsDocument(JsonDocument):
@@ -102,37 +92,22 @@ class MonthlySnapshotsDocument(JsonDocument):
         )
 
 
-class MonthlyDrillDocument(JsonDocument):
+class MonthlyDrillDocument(DocumentOf[ReportedDrill]):
     at: Timestamp
-    snapshot: str
+    snapshot: str = Field(validation_alias="snapshot_id")
     result: VerificationResult
-    rto_seconds: Seconds | None
+    rto_seconds: Seconds | None = Field(validation_alias="seconds")
     objective_seconds: Seconds | None
     detail: str
 
-    @classmethod
-    def of(cls, drill: ReportedDrill) -> Self:
-        return cls(
-            at=drill.at,
-            snapshot=drill.snapshot_id,
-            result=drill.result,
-            rto_seconds=drill.seconds,
-            objective_seconds=drill.objective_seconds,
-            detail=drill.detail,
-        )
 
-
-class CoverageGapDocument(JsonDocument):
+class CoverageGapDocument(DocumentOf[RpoGap]):
     """An interval in which backup coverage was insufficient or is unknown."""
 
-    begin: Timestamp
-    end: Timestamp | None
-    seconds: Duration
-    loss_seconds: Duration | None
-
-    @classmethod
-    def of(cls, gap: RpoGap) -> Self:
-        return cls(begin=gap.start, end=gap.ended_at, seconds=gap.length, loss_seconds=gap.loss)
+    begin: Timestamp = Field(validation_alias="start")
+    end: Timestamp | None = Field(validation_alias="ended_at")
+    seconds: Duration = Field(validation_alias="length")
+    loss_seconds: Duration | None = Field(validation_alias="loss")
 
 
 class MonthlyRpoDocument(JsonDocument):
@@ -203,14 +178,10 @@ class ReportOriginDocument(JsonDocument):
         )
 
 
-class ReportSignerDocument(JsonDocument):
+class ReportSignerDocument(DocumentOf[ReportSigner]):
     name: str
     key: str
     fingerprint: str
-
-    @classmethod
-    def of(cls, signer: ReportSigner) -> Self:
-        return cls(name=signer.name, key=signer.key, fingerprint=signer.fingerprint)
 
 
 class ReportFileSignerDocument(ReportSignerDocument):

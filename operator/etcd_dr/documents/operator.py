@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Self
 
-from etcd_dr.documents.base import JsonDocument, Seconds, Timestamp
+from pydantic import Field
+
+from etcd_dr.documents.base import DocumentOf, JsonDocument, Seconds, Timestamp
 from etcd_dr.domain.operator.requests import (
     DrillRequestResult,
     RequestCheckSummary,
@@ -40,8 +42,8 @@ class NotifyTestDocument(JsonDocument):
     receivers: list[DeliveryResultDocument]
 
 
-class RequestedSnapshotDocument(JsonDocument):
-    id: str
+class RequestedSnapshotDocument(DocumentOf[SnapshotRequestResult]):
+    id: str = Field(validation_alias="snapshot_id")
     taken_at: Timestamp
     revision: int
     size_bytes: int
@@ -50,46 +52,19 @@ class RequestedSnapshotDocument(JsonDocument):
     proven: str
     is_pinned: bool
 
-    @classmethod
-    def of(cls, snapshot: SnapshotRequestResult) -> Self:
-        return cls(
-            id=snapshot.snapshot_id,
-            taken_at=snapshot.taken_at,
-            revision=snapshot.revision,
-            size_bytes=snapshot.size_bytes,
-            stored_bytes=snapshot.stored_bytes,
-            store=snapshot.store,
-            proven=snapshot.proven,
-            is_pinned=snapshot.is_pinned,
-        )
 
-
-class RequestedDrillCheckDocument(JsonDocument):
+class RequestedDrillCheckDocument(DocumentOf[RequestCheckSummary]):
     name: str
     result: str
     detail: str
 
-    @classmethod
-    def of(cls, check: RequestCheckSummary) -> Self:
-        return cls(name=check.name, result=check.result, detail=check.detail)
 
-
-class RequestedDrillDocument(JsonDocument):
+class RequestedDrillDocument(DocumentOf[DrillRequestResult]):
     snapshot_id: str
     result: str
     rto_seconds: Seconds | None
     objective_seconds: Seconds | None
     checks: list[RequestedDrillCheckDocument]
-
-    @classmethod
-    def of(cls, drill: DrillRequestResult) -> Self:
-        return cls(
-            snapshot_id=drill.snapshot_id,
-            result=drill.result,
-            rto_seconds=drill.rto_seconds,
-            objective_seconds=drill.objective_seconds,
-            checks=[RequestedDrillCheckDocument.of(check) for check in drill.checks],
-        )
 
 
 class OperatorRequestDocument(JsonDocument):

@@ -8,7 +8,7 @@ from typing import Annotated, Self
 
 from pydantic import Field, PlainSerializer
 
-from etcd_dr.documents.base import Duration, ExactTimestamp, JsonDocument, Number, Seconds
+from etcd_dr.documents.base import DocumentOf, Duration, ExactTimestamp, JsonDocument, Number, Seconds
 from etcd_dr.documents.reprovision import ReprovisionStatusDocument
 from etcd_dr.documents.verification import ListedDrillDocument
 from etcd_dr.domain.findings import Finding, Severity
@@ -24,96 +24,47 @@ DEFAULT_LISTED_DRILLS = 5
 Ratio = Annotated[Number, PlainSerializer(lambda ratio: round(ratio, 6))]
 
 
-class RpoStatusDocument(JsonDocument):
+class RpoStatusDocument(DocumentOf[RpoStatus]):
     status: ObjectiveStatus
     reason: str
     next_step: str
-    objective_seconds: Duration | None
+    objective_seconds: Duration | None = Field(validation_alias="objective")
     snapshot_id: str | None
     taken_at: ExactTimestamp | None
-    age_seconds: Duration | None
-    projected_seconds: Duration | None
+    age_seconds: Duration | None = Field(validation_alias="age")
+    projected_seconds: Duration | None = Field(validation_alias="projected")
     breaks_at: ExactTimestamp | None
-    schedule_seconds: Duration | None
+    schedule_seconds: Duration | None = Field(validation_alias="max_scheduled_loss")
     schedule_is_too_slow: bool
     covered_until: ExactTimestamp | None
 
-    @classmethod
-    def of(cls, rpo: RpoStatus) -> Self:
-        return cls(
-            status=rpo.status,
-            reason=rpo.reason,
-            next_step=rpo.next_step,
-            objective_seconds=rpo.objective,
-            snapshot_id=rpo.snapshot_id,
-            taken_at=rpo.taken_at,
-            age_seconds=rpo.age,
-            projected_seconds=rpo.projected,
-            breaks_at=rpo.breaks_at,
-            schedule_seconds=rpo.max_scheduled_loss,
-            schedule_is_too_slow=rpo.schedule_is_too_slow,
-            covered_until=rpo.covered_until,
-        )
 
-
-class RtoStatusDocument(JsonDocument):
+class RtoStatusDocument(DocumentOf[RtoStatus]):
     status: ObjectiveStatus
     reason: str
     next_step: str
-    objective_seconds: Duration | None
-    expected_seconds: Duration | None
-    measured_seconds: Duration | None
+    objective_seconds: Duration | None = Field(validation_alias="objective")
+    expected_seconds: Duration | None = Field(validation_alias="expected")
+    measured_seconds: Duration | None = Field(validation_alias="measured")
     basis: RtoBasis | None
     growth: Number
     drilled_at: ExactTimestamp | None
     snapshot_id: str | None
 
-    @classmethod
-    def of(cls, rto: RtoStatus) -> Self:
-        return cls(
-            status=rto.status,
-            reason=rto.reason,
-            next_step=rto.next_step,
-            objective_seconds=rto.objective,
-            expected_seconds=rto.expected,
-            measured_seconds=rto.measured,
-            basis=rto.basis,
-            growth=rto.growth,
-            drilled_at=rto.drilled_at,
-            snapshot_id=rto.snapshot_id,
-        )
 
-
-class RpoHistoryDocument(JsonDocument):
+class RpoHistoryDocument(DocumentOf[RpoHistory]):
     since: ExactTimestamp
     until: ExactTimestamp
-    kept_share: Ratio | None
-    kept_share_wanted: Number
+    kept_share: Ratio | None = Field(validation_alias="share")
+    kept_share_wanted: Number = Field(validation_alias="target_share")
     known_share: Ratio
     budget_left: Ratio | None
-    kept_seconds: Duration
-    missed_seconds: Duration
-    allowed_seconds: Duration
-    unknown_seconds: Duration
-    worst_seconds: Duration
+    kept_seconds: Duration = Field(validation_alias="met")
+    missed_seconds: Duration = Field(validation_alias="missed")
+    allowed_seconds: Duration = Field(validation_alias="allowed")
+    unknown_seconds: Duration = Field(validation_alias="unknown")
+    worst_seconds: Duration = Field(validation_alias="worst")
     breaches: int
-
-    @classmethod
-    def of(cls, history: RpoHistory) -> Self:
-        return cls(
-            since=history.since,
-            until=history.until,
-            kept_share=history.share,
-            kept_share_wanted=history.target_share,
-            known_share=history.known_share,
-            budget_left=history.budget_left,
-            kept_seconds=history.met,
-            missed_seconds=history.missed,
-            allowed_seconds=history.allowed,
-            unknown_seconds=history.unknown,
-            worst_seconds=history.worst,
-            breaches=history.breaches,
-        )
 
 
 class ObjectivesDocument(JsonDocument):
@@ -141,24 +92,13 @@ class ObjectivesDocument(JsonDocument):
         )
 
 
-class RecoveryEstimateDocument(JsonDocument):
+class RecoveryEstimateDocument(DocumentOf[RecoveryTimeEstimate]):
     seconds: Seconds
     restore_seconds: Seconds
     nodes_seconds: Seconds
     basis: RtoBasis
     drilled_at: ExactTimestamp | None
     drilled_snapshot_id: str | None
-
-    @classmethod
-    def of(cls, estimate: RecoveryTimeEstimate) -> Self:
-        return cls(
-            seconds=estimate.seconds,
-            restore_seconds=estimate.restore_seconds,
-            nodes_seconds=estimate.nodes_seconds,
-            basis=estimate.basis,
-            drilled_at=estimate.drilled_at,
-            drilled_snapshot_id=estimate.drilled_snapshot_id,
-        )
 
 
 class ReasonWeight(StrEnum):

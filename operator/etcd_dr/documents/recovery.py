@@ -12,7 +12,7 @@ from typing import Self
 from pydantic import Field
 
 from etcd_dr import renamed
-from etcd_dr.documents.base import EtcdId, ExactTimestamp, JsonDocument, Seconds
+from etcd_dr.documents.base import DocumentOf, EtcdId, ExactTimestamp, JsonDocument, Seconds
 from etcd_dr.documents.kit import CheckDocument, CheckResult
 from etcd_dr.documents.reprovision import ReprovisionStatusDocument
 from etcd_dr.domain.clients.impact import ClientImpact
@@ -45,14 +45,14 @@ def _with_former_names(flags: str) -> str:
     return " ".join(former_names.get(word, word) for word in flags.split(" "))
 
 
-class AssessedMemberDocument(JsonDocument):
+class AssessedMemberDocument(DocumentOf[MemberAssessment]):
     name: str
     node: str
     id: EtcdId | None
     is_voter: bool
     verdict: MemberVerdict
     evidence: tuple[str, ...]
-    statement: UserDeclaration | None
+    statement: UserDeclaration | None = Field(validation_alias="declaration")
     contradiction: str
     cause: Cause
     revision: int | None
@@ -62,54 +62,21 @@ class AssessedMemberDocument(JsonDocument):
     peer_urls: tuple[str, ...]
     client_urls: tuple[str, ...]
 
-    @classmethod
-    def of(cls, member: MemberAssessment) -> Self:
-        return cls(
-            name=member.name,
-            node=member.node,
-            id=member.id,
-            is_voter=member.is_voter,
-            verdict=member.verdict,
-            evidence=member.evidence,
-            statement=member.declaration,
-            contradiction=member.contradiction,
-            cause=member.cause,
-            revision=member.revision,
-            raft_term=member.raft_term,
-            applied_index=member.applied_index,
-            database_bytes=member.database_bytes,
-            peer_urls=member.peer_urls,
-            client_urls=member.client_urls,
-        )
 
-
-class OwningControllerDocument(JsonDocument):
+class OwningControllerDocument(DocumentOf[OwningController]):
     """A controller that could interfere with a recovery, and the commands to pause and resume it."""
 
     name: str
     title: str
     harm: str
     state: OwnerState
-    pause: tuple[str, ...]
-    wake: tuple[str, ...]
-    why_unknown: str
-    say: str
-
-    @classmethod
-    def of(cls, owner: OwningController) -> Self:
-        return cls(
-            name=owner.name,
-            title=owner.title,
-            harm=owner.harm,
-            state=owner.state,
-            pause=owner.pause_commands,
-            wake=owner.resume_commands,
-            why_unknown=owner.unknown_reason,
-            say=owner.confirm_command,
-        )
+    pause: tuple[str, ...] = Field(validation_alias="pause_commands")
+    wake: tuple[str, ...] = Field(validation_alias="resume_commands")
+    why_unknown: str = Field(validation_alias="unknown_reason")
+    say: str = Field(validation_alias="confirm_command")
 
 
-class DataHistoryDocument(JsonDocument):
+class DataHistoryDocument(DocumentOf[DataHistory]):
     """A group of members that have the same data history, in a cluster whose members have diverged."""
 
     cluster_id: EtcdId | None
@@ -117,16 +84,6 @@ class DataHistoryDocument(JsonDocument):
     revision: int | None
     last_written_at: ExactTimestamp | None
     is_serving: bool
-
-    @classmethod
-    def of(cls, history: DataHistory) -> Self:
-        return cls(
-            cluster_id=history.cluster_id,
-            members=history.members,
-            revision=history.revision,
-            last_written_at=history.last_written_at,
-            is_serving=history.is_serving,
-        )
 
 
 class CandidateDocument(JsonDocument):
@@ -214,17 +171,11 @@ class AssessmentDocument(JsonDocument):
         )
 
 
-class CurrentQuorumDocument(JsonDocument):
-    seen_at: ExactTimestamp
-    standing: QuorumStatus
+class CurrentQuorumDocument(DocumentOf[CurrentClusterState]):
+    seen_at: ExactTimestamp = Field(validation_alias="observed_at")
+    standing: QuorumStatus = Field(validation_alias="quorum")
     reason: str
     next_step: str
-
-    @classmethod
-    def of(cls, current: CurrentClusterState) -> Self:
-        return cls(
-            seen_at=current.observed_at, standing=current.quorum, reason=current.reason, next_step=current.next_step
-        )
 
 
 class UnencryptedCopyDocument(JsonDocument):
@@ -257,18 +208,14 @@ class ReleasedLockDocument(JsonDocument):
     warnings: list[str]
 
 
-class RecoveryLockDocument(JsonDocument):
+class RecoveryLockDocument(DocumentOf[RecoveryLock]):
     recovery_id: str
     by: str
     place: str
     since: ExactTimestamp
 
-    @classmethod
-    def of(cls, lock: RecoveryLock) -> Self:
-        return cls(recovery_id=lock.recovery_id, by=lock.by, place=lock.place, since=lock.since)
 
-
-class JournalEntryDocument(JsonDocument):
+class JournalEntryDocument(DocumentOf[JournalEntry]):
     number: int
     at: datetime
     kind: EntryKind
@@ -276,24 +223,14 @@ class JournalEntryDocument(JsonDocument):
     by: str
     detail: str
 
-    @classmethod
-    def of(cls, entry: JournalEntry) -> Self:
-        return cls(number=entry.number, at=entry.at, kind=entry.kind, step=entry.step, by=entry.by, detail=entry.detail)
 
-
-class StepStatusDocument(JsonDocument):
+class StepStatusDocument(DocumentOf[StepStatus]):
     id: str
     title: str
     node: str
-    standing: str
+    standing: str = Field(validation_alias="state")
     seconds: Seconds | None
     detail: str
-
-    @classmethod
-    def of(cls, step: StepStatus) -> Self:
-        return cls(
-            id=step.id, title=step.title, node=step.node, standing=step.state, seconds=step.seconds, detail=step.detail
-        )
 
 
 class RecoveryStatusDocument(JsonDocument):

@@ -4,19 +4,15 @@ from __future__ import annotations
 
 from typing import Self
 
-from etcd_dr.documents.base import JsonDocument, Seconds
+from etcd_dr.documents.base import DocumentOf, JsonDocument, Seconds
 from etcd_dr.domain.upgrades.rehearsal import RehearsalStep, UpgradeRehearsal
 
 
-class RehearsalStepDocument(JsonDocument):
+class RehearsalStepDocument(DocumentOf[RehearsalStep]):
     name: str
     passed: bool | None
     detail: str
     seconds: Seconds
-
-    @classmethod
-    def of(cls, step: RehearsalStep) -> Self:
-        return cls(name=step.name, passed=step.passed, detail=step.detail, seconds=step.seconds)
 
 
 class UpgradeRehearsalDocument(JsonDocument):

@@ -11,11 +11,11 @@ from typing import Any, Self
 
 from pydantic import Field, SerializerFunctionWrapHandler, model_serializer
 
-from etcd_dr.documents.base import JsonDocument, Number, Timestamp
+from etcd_dr.documents.base import DocumentOf, JsonDocument, Number, Timestamp
 from etcd_dr.domain.operator.requests import DrillRequestResult, RequestCheckSummary, SnapshotRequestResult
 
 
-class _ResourceListItem(JsonDocument):
+class _ResourceListItem(DocumentOf[RequestCheckSummary]):
     @model_serializer(mode="wrap")
     def _omit_empty_fields(self, serialize: SerializerFunctionWrapHandler) -> dict[str, Any]:
         return {key: value for key, value in serialize(self).items() if value not in (None, "")}
@@ -24,14 +24,10 @@ class _ResourceListItem(JsonDocument):
 class SnapshotResourceVerification(_ResourceListItem):
     """An item in the `status.proofs` list of an EtcdSnapshot."""
 
-    level: str
+    level: str = Field(validation_alias="name")
     result: str
     at: Timestamp | None
     detail: str
-
-    @classmethod
-    def of(cls, verification: RequestCheckSummary) -> Self:
-        return cls(level=verification.name, result=verification.result, at=verification.at, detail=verification.detail)
 
 
 class SnapshotResourceResult(JsonDocument):
@@ -72,10 +68,6 @@ class DrillResourceCheck(_ResourceListItem):
     name: str
     result: str
     detail: str
-
-    @classmethod
-    def of(cls, check: RequestCheckSummary) -> Self:
-        return cls(name=check.name, result=check.result, detail=check.detail)
 
 
 class DrillResourceResult(JsonDocument):

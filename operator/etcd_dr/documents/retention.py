@@ -6,7 +6,7 @@ from typing import Self
 
 from pydantic import Field
 
-from etcd_dr.documents.base import JsonDocument, Timestamp, only_with_copies
+from etcd_dr.documents.base import DocumentOf, JsonDocument, Timestamp, only_with_copies
 from etcd_dr.documents.changes import TimeRangeDocument
 from etcd_dr.documents.common import FailureDocument
 from etcd_dr.documents.copy_commands import StoreResultDocument
@@ -30,13 +30,9 @@ class SnapshotUnpinDocument(JsonDocument):
     stores: tuple[StoreResultDocument, ...] = only_with_copies()
 
 
-class RetentionReasonDocument(JsonDocument):
+class RetentionReasonDocument(DocumentOf[RetentionReason]):
     code: RetentionReasonCode
     detail: str
-
-    @classmethod
-    def of(cls, reason: RetentionReason) -> Self:
-        return cls(code=reason.code, detail=reason.detail)
 
 
 class RetentionDecisionDocument(JsonDocument):

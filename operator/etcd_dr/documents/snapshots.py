@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Self
 
-from etcd_dr.documents.base import JsonDocument, Timestamp, only_with_copies
+from pydantic import Field
+
+from etcd_dr.documents.base import DocumentOf, JsonDocument, Timestamp, only_with_copies
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus
 from etcd_dr.domain.snapshots.catalog import UncommittedEntry, UnreadableEntry, VanishedSnapshot
@@ -15,13 +17,9 @@ from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot, SnapshotLo
 from etcd_dr.domain.snapshots.verification import VerificationLevel
 
 
-class SignatureDocument(JsonDocument):
-    standing: SignatureStatus
-    signer: str | None
-
-    @classmethod
-    def of(cls, check: SignatureCheck) -> Self:
-        return cls(standing=check.status, signer=check.signed_by)
+class SignatureDocument(DocumentOf[SignatureCheck]):
+    standing: SignatureStatus = Field(validation_alias="status")
+    signer: str | None = Field(validation_alias="signed_by")
 
 
 class SnapshotLocationDocument(JsonDocument):
@@ -100,81 +98,42 @@ class CautionDocument(JsonDocument):
         return cls(kind=CautionKind(caution.code), message=caution.summary)
 
 
-class VanishedSnapshotDocument(JsonDocument):
+class VanishedSnapshotDocument(DocumentOf[VanishedSnapshot]):
     snapshot_id: str
     named_by: str
 
-    @classmethod
-    def of(cls, snapshot: VanishedSnapshot) -> Self:
-        return cls(snapshot_id=snapshot.snapshot_id, named_by=snapshot.named_by)
 
-
-class HiddenSnapshotDocument(JsonDocument):
+class HiddenSnapshotDocument(DocumentOf[HiddenSnapshot]):
     snapshot_id: str
     taken_at: Timestamp
     hidden_at: Timestamp
 
-    @classmethod
-    def of(cls, snapshot: HiddenSnapshot) -> Self:
-        return cls(snapshot_id=snapshot.snapshot_id, taken_at=snapshot.taken_at, hidden_at=snapshot.hidden_at)
 
-
-class HiddenCheckFailureDocument(JsonDocument):
+class HiddenCheckFailureDocument(DocumentOf[HiddenCheckFailure]):
     error_code: str
     reason: str
     next_step: str
     is_versioned: bool | None
 
-    @classmethod
-    def of(cls, failure: HiddenCheckFailure) -> Self:
-        return cls(
-            error_code=failure.error_code,
-            reason=failure.reason,
-            next_step=failure.next_step,
-            is_versioned=failure.is_versioned,
-        )
 
-
-class UnreadableEntryDocument(JsonDocument):
+class UnreadableEntryDocument(DocumentOf[UnreadableEntry]):
     name: str
     code: str
     reason: str
 
-    @classmethod
-    def of(cls, entry: UnreadableEntry) -> Self:
-        return cls(name=entry.name, code=entry.code, reason=entry.reason)
 
-
-class UncommittedEntryDocument(JsonDocument):
+class UncommittedEntryDocument(DocumentOf[UncommittedEntry]):
     name: str
     newest_object_at: Timestamp
-    objects: int
-    bytes: int
-
-    @classmethod
-    def of(cls, entry: UncommittedEntry) -> Self:
-        return cls(
-            name=entry.name, newest_object_at=entry.newest_object_at, objects=entry.object_count, bytes=entry.size_bytes
-        )
+    objects: int = Field(validation_alias="object_count")
+    bytes: int = Field(validation_alias="size_bytes")
 
 
-class NeededKeyDocument(JsonDocument):
+class NeededKeyDocument(DocumentOf[NeededKey]):
     recipients: tuple[str, ...]
-    snapshots: int
+    snapshots: int = Field(validation_alias="snapshot_count")
     newest_id: str
-    newest_taken_at: Timestamp
-    is_at_hand: bool | None
+    newest_taken_at: Timestamp = Field(validation_alias="newest_at")
+    is_at_hand: bool | None = Field(validation_alias="is_available")
     summary: str
     next_step: str
-
-    @classmethod
-    def of(cls, key: NeededKey) -> Self:
-        return cls(
-            recipients=key.recipients,
-            snapshots=key.snapshot_count,
-            newest_id=key.newest_id,
-            newest_taken_at=key.newest_at,
-            is_at_hand=key.is_available,
-            summary=key.summary,
-            next_step=key.next_step,
-        )

@@ -7,7 +7,7 @@ from typing import Self
 
 from pydantic import Field
 
-from etcd_dr.documents.base import Duration, JsonDocument, Timestamp, only_with_copies
+from etcd_dr.documents.base import DocumentOf, Duration, JsonDocument, Timestamp, only_with_copies
 from etcd_dr.documents.changes import CoveredRangeDocument, TimeRangeDocument
 from etcd_dr.documents.common import FailureDocument
 from etcd_dr.documents.health import HealthDocument
@@ -113,28 +113,15 @@ class RecordingStatusDocument(JsonDocument):
         )
 
 
-class ObservedRecoveryDocument(JsonDocument):
+class ObservedRecoveryDocument(DocumentOf[MonitoredRecovery]):
     recovery_id: str
     state: MonitoredRecoveryState
     changed_at: Timestamp
-    begun_at: Timestamp | None
+    begun_at: Timestamp | None = Field(validation_alias="started_at")
     by: str
     step: str
     detail: str
     next_step: str
-
-    @classmethod
-    def of(cls, recovery: MonitoredRecovery) -> Self:
-        return cls(
-            recovery_id=recovery.recovery_id,
-            state=recovery.state,
-            changed_at=recovery.changed_at,
-            begun_at=recovery.started_at,
-            by=recovery.by,
-            step=recovery.step,
-            detail=recovery.detail,
-            next_step=recovery.next_step,
-        )
 
 
 class NamespaceDeletionsDocument(JsonDocument):

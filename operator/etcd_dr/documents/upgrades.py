@@ -6,7 +6,7 @@ from typing import Self
 
 from pydantic import Field
 
-from etcd_dr.documents.base import EtcdId, ExactTimestamp, JsonDocument, Seconds
+from etcd_dr.documents.base import DocumentOf, EtcdId, ExactTimestamp, JsonDocument, Seconds
 from etcd_dr.documents.common import FindingDocument
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.upgrade_facts import MemberUpgradeFacts, RollbackSnapshot
@@ -151,18 +151,12 @@ class UpgradeStatusSnapshotDocument(JsonDocument):
         return cls(id=snapshot.id, taken_at=snapshot.taken_at, etcd=str(snapshot.version))
 
 
-class RollbackPathDocument(JsonDocument):
+class RollbackPathDocument(DocumentOf[RollbackPath]):
     name: RollbackPathName
-    is_open: bool
-    loses: str
+    is_open: bool = Field(validation_alias="is_available")
+    loses: str = Field(validation_alias="data_loss")
     reason: str
     steps: tuple[str, ...]
-
-    @classmethod
-    def of(cls, path: RollbackPath) -> Self:
-        return cls(
-            name=path.name, is_open=path.is_available, loses=path.data_loss, reason=path.reason, steps=path.steps
-        )
 
 
 class UpgradeStatusDocument(JsonDocument):

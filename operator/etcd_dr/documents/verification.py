@@ -6,7 +6,7 @@ from typing import Self
 
 from pydantic import Field
 
-from etcd_dr.documents.base import JsonDocument, Seconds, only_with_copies
+from etcd_dr.documents.base import DocumentOf, JsonDocument, Seconds, only_with_copies
 from etcd_dr.documents.common import FailureDocument
 from etcd_dr.documents.copy_commands import (
     CopyProblemDocument,
@@ -61,14 +61,10 @@ class SnapshotVerifyDocument(JsonDocument):
     stores: tuple[StoreVerifyDocument, ...] = only_with_copies()
 
 
-class DrillCheckDocument(JsonDocument):
+class DrillCheckDocument(DocumentOf[DrillCheck]):
     name: str
     passed: bool | None
     detail: str
-
-    @classmethod
-    def of(cls, check: DrillCheck) -> Self:
-        return cls(name=check.name, passed=check.passed, detail=check.detail)
 
 
 class DrillRunDocument(JsonDocument):
