@@ -59,8 +59,10 @@ class ModelHarness(PlanningHarness):
     def _store_backup(self, backup: Backup) -> str:
         data = backup.data
         is_foreign = data.branch is OTHER_CLUSTER
-        for member in self.cluster.members:
-            member.peer_urls = (f"https://{member.name}.elsewhere:2380",) if is_foreign else ()
+        endpoints = self.cluster.endpoints
+        if is_foreign:  # Another cluster has the same member names, but other peer and client URLs.
+            for member in self.cluster.members:
+                member.endpoint = f"https://{member.name}.elsewhere:2379"
         records = dict(map(_fake_data(data).record, range(2, data.revision + 1)))
         snapshot_id = self.save_snapshot(
             hours_ago=(END_OF_TIME - data.written_at - 1) / 3600,
@@ -69,8 +71,8 @@ class ModelHarness(PlanningHarness):
             cluster_id=_OTHER_CLUSTER_ID if is_foreign else CLUSTER_ID,
             content=ClusterFingerprint.of((), records, cluster="prod"),
         )
-        for member in self.cluster.members:
-            member.peer_urls = ()
+        for member, endpoint in zip(self.cluster.members, endpoints, strict=True):
+            member.endpoint = endpoint
         return snapshot_id
 
     def _set_disk(self, name: str, machine: Machine) -> None:
