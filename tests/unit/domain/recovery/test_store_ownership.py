@@ -97,6 +97,30 @@ def test_the_client_url_of_a_single_member_is_a_link(peer_urls, has_same_client_
     assert is_foreign(cp1, catalog=store(*peer_urls, client_urls=client_urls)) is not is_linked
 
 
+def test_a_client_url_is_no_link_to_several_members_with_other_peer_urls():
+    cp1 = node()
+    topology = (
+        TopologyMember(id="a1", name="m1", peer_urls=(OLD_URL,), client_urls=cp1.launch.client_urls),
+        TopologyMember(id="a2", name="m2", peer_urls=("https://second.example:2380",), client_urls=()),
+    )
+    catalog = catalog_of(with_manifest(snapshot("2026-08-20", cluster_id="c1"), topology=topology))
+
+    assert is_foreign(cp1, catalog=catalog)
+
+
+@pytest.mark.parametrize("client_url", ["http://127.0.0.1:4001", "http://0.0.0.0:4001"])
+@pytest.mark.parametrize(
+    ("peer_url", "is_linked"), [(OLD_URL, False), (DEFAULT_URL, True), ("http://127.0.0.1:7001", True)]
+)
+def test_a_local_client_url_is_no_link_if_the_peer_url_shows_another_machine(client_url, peer_url, is_linked):
+    fake = FakeNode("cp1")
+    fake.wipe()
+    fake.launch = replace(fake.launch, client_urls=(client_url,))
+    cp1 = NodeInspection("cp1", "", ProbeResult(fake.inspect(deadline=1.0)))
+
+    assert is_foreign(cp1, catalog=store(peer_url, client_urls=(client_url,))) is not is_linked
+
+
 def test_new_machines_are_no_evidence_against_the_store():
     assert not is_foreign(node("cp1", is_new=True))
     assert is_foreign(node("cp1", is_new=True), node("cp2"))

@@ -13,14 +13,16 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Collection, Sequence
+from itertools import filterfalse
 
 from etcd_dr.domain.cluster import INITIAL_REVISION, parse_etcd_id
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.members.observation import Observation
-from etcd_dr.domain.members.urls import same_host_port
+from etcd_dr.domain.members.urls import is_loopback, same_host_port, url_host_port
 from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, NodeInspection, StoreOwnership
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.machines import MachineMatch, MemberUrls, is_generic_url, match_machines
+from etcd_dr.domain.snapshots.manifest import TopologyMember
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_timestamp
 from etcd_dr.hints import ShellCommand, hint
@@ -85,12 +87,33 @@ def _is_linked(inputs: AssessmentInput, catalog: Catalog, *, first_ids: Collecti
     stored_urls = [url for member in topology for url in member.peer_urls]
     members = observed_members(inputs.inspections, inputs.observation)
     has_peer_url = any(same_host_port(stored, url) for stored in stored_urls for m in members for url in m.peer_urls)
-    # A single member does not use its peer URL, which can be outdated, or the default after a manual restore.
-    may_be_outdated = len(topology) == 1 or all(map(is_generic_url, stored_urls))
-    if has_peer_url or (may_be_outdated and match_machines(topology, members) is MachineMatch.CLIENT_URL):
+    if has_peer_url or _is_linked_by_client_url(topology, members):
         return True
     has_old_node = any(node.launch and node.launch.peer_urls and not node.is_new_machine for node in inputs.inspections)
     return False if cluster_ids or (stored_urls and has_old_node) else None
+
+
+def _is_linked_by_client_url(topology: Sequence[TopologyMember], members: Sequence[MemberUrls]) -> bool:
+    """Compare the client URLs if the stored peer URLs may not be those of the cluster's machines.
+
+    A manual restore sets the default peer URL. A single member does not use its peer URL, so it can keep an old one.
+    """
+    peer_urls = [url for member in topology for url in member.peer_urls]
+    if len(topology) > 1 and not all(map(is_generic_url, peer_urls)):
+        return False
+    if not all(map(_is_local_url, peer_urls)):
+        # The peer URL shows another machine. An address that every machine has is no evidence against that.
+        topology = [
+            member.replace(client_urls=tuple(filterfalse(_is_local_url, member.client_urls))) for member in topology
+        ]
+    return match_machines(topology, members) is MachineMatch.CLIENT_URL
+
+
+def _is_local_url(url: str) -> bool:
+    try:
+        return is_loopback(url) or url_host_port(url)[0] in ("0.0.0.0", "::")  # noqa: S104 - only compared
+    except ValueError:  # An edited manifest must not prevent the assessment.
+        return False
 
 
 def _regular_snapshots(catalog: Catalog) -> list[Snapshot]:
