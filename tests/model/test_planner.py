@@ -81,7 +81,11 @@ def assess_without_threads(monkeypatch: pytest.MonkeyPatch) -> None:
 
 _SMALL_WORLDS = list(product(possible_clusters(1) + possible_clusters(3), STORE_STATES))
 _FIVE_MEMBER_WORLDS = sampled_worlds(5, _FIVE_MEMBER_SAMPLES)
-_QUICK_WORLDS = covering_sample(_SMALL_WORLDS) + _FIVE_MEMBER_WORLDS[:_QUICK_FIVE_MEMBER_SAMPLES]
+_SPECIAL_WORLDS: list[WorldStates] = [
+    (("powered off", "damaged database", "powered off"), "none"),  # No source has a member list.
+    (("running",), "foreign"),  # A client URL links a store only to a single member.
+]
+_QUICK_WORLDS = covering_sample(_SMALL_WORLDS) + _FIVE_MEMBER_WORLDS[:_QUICK_FIVE_MEMBER_SAMPLES] + _SPECIAL_WORLDS
 _REMAINING_WORLDS = sorted({*_SMALL_WORLDS, *_FIVE_MEMBER_WORLDS} - set(_QUICK_WORLDS))
 
 

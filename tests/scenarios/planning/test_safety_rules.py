@@ -10,7 +10,7 @@ import pytest
 from builders.planning import ALL_MEMBERS, CLUSTER_ID, LogLine, PlanningHarness
 from builders.planning_result import suggested_commands
 from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
-from etcd_dr.domain.recovery.assessment import MemberVerdict
+from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
 from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
@@ -89,6 +89,36 @@ class TestNeverTwoClusters:
 
         assert needs == ("--assume-lost cp2", "--assume-lost cp3")
         assert planning.assess(ROLL_BACK).candidate(RecoveryMethod.RESTORE).is_ready
+
+    def test_new_machines_do_not_outnumber_unlisted_nodes(self, planning: PlanningHarness) -> None:
+        planning.set_members("cp1")
+        planning.set_nodes(ALL_MEMBERS)
+        planning.save_snapshot()
+        planning.node("cp2").deny()
+        planning.node("cp3").deny()
+        planning.add_blank_machine("new-cp2")
+        planning.add_blank_machine("new-cp3")
+
+        restore = planning.assess(ROLL_BACK).candidate(RecoveryMethod.RESTORE)
+
+        assert restore.needs == ("--assume-lost cp2", "--assume-lost cp3")
+
+    @pytest.mark.parametrize(
+        ("declared_lost", "quorum"),
+        [((), QuorumStatus.CANNOT_TELL), (("cp1",), QuorumStatus.LOST_FOR_GOOD)],
+    )
+    def test_new_machines_do_not_outnumber_unreachable_nodes_without_a_member_list(
+        self, planning: PlanningHarness, declared_lost: tuple[str, ...], quorum: QuorumStatus
+    ) -> None:
+        planning.power_off("cp1", "cp3")
+        planning.wipe("cp2")
+        planning.declare_lost(*declared_lost)
+        planning.add_blank_machine("new-cp1")
+        planning.add_blank_machine("new-cp3")
+
+        assessment = planning.assess().assessment
+
+        assert assessment.quorum is quorum
 
 
 class TestReportedLoss:

@@ -3,6 +3,7 @@
 - The cluster has quorum if etcd confirms it. Quorum is permanently lost if the remaining voting members, including
   those in an unknown state, cannot form a majority.
 - Running members that reject connections from etcd-dr may still have quorum.
+- Machines that the user adds with `--new-node` never prove that members in an unknown state are a minority.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from dataclasses import dataclass
 
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.recovery.assessment import MemberAssessment, QuorumStatus
+from etcd_dr.domain.recovery.assessment import MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
 
@@ -28,7 +29,7 @@ def assess_quorum(
     members: Sequence[MemberAssessment], *, has_quorum: bool, quorum_reason: str, access_problem: str = ""
 ) -> QuorumAssessment:
     """Derive the quorum status from the verdicts of the voting members."""
-    voters = [member for member in members if member.is_voter]
+    voters = _counted_voters(members)
     if has_quorum:
         return QuorumAssessment(QuorumStatus.HELD, quorum_reason)
     if not voters:
@@ -65,6 +66,26 @@ def assess_quorum(
     if len(voters) - len(lost) < needed:
         return QuorumAssessment(QuorumStatus.LOST_FOR_GOOD, summary)
     return QuorumAssessment(QuorumStatus.CANNOT_TELL, summary, tuple(_diagnostic_hint(m) for m in unknown))
+
+
+def without_added_machines(members: Sequence[MemberAssessment]) -> list[MemberAssessment]:
+    """Omit the machines from `--new-node` that no member list shows at the address of an old member.
+
+    Without a member list, they count as voters, because they may have taken over such an address. That is the cautious
+    assumption for the data loss. For the old cluster's quorum, the cautious assumption is that they never were members.
+    """
+    return [member for member in members if not _is_added_machine(member)]
+
+
+def _is_added_machine(member: MemberAssessment) -> bool:
+    is_specified = member.inspection is not None and member.inspection.is_new
+    return is_specified and member.is_new_machine and member.id is None
+
+
+def _counted_voters(members: Sequence[MemberAssessment]) -> list[MemberAssessment]:
+    voters = [member for member in members if member.is_voter]
+    old_voters = without_added_machines(voters)
+    return old_voters if any(member.verdict is MemberVerdict.UNKNOWN for member in old_voters) else voters
 
 
 def _unknown_quorum(access_problem: str) -> QuorumAssessment:

@@ -14,6 +14,7 @@ from collections.abc import Collection, Sequence
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, UserDeclaration
 from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, Preconditions
+from etcd_dr.domain.recovery.inspection.quorum_status import without_added_machines
 from etcd_dr.hints import hint
 
 
@@ -56,8 +57,10 @@ def _possible_voters(assessment: Assessment) -> tuple[Sequence[MemberAssessment]
     Nodes that are missing from the member list may still have an earlier list that includes them. For example, a wiped
     kubeadm node can bootstrap a cluster that lists only itself.
     """
-    unlisted = [member for member in assessment.members if member.id is None and not member.is_voter]
-    return assessment.voters, (*assessment.voters, *unlisted)
+    members = without_added_machines(assessment.members)
+    voters = [member for member in members if member.is_voter]
+    unlisted = [member for member in members if member.id is None and not member.is_voter]
+    return voters, (*voters, *unlisted)
 
 
 def _require_declarations(members: Sequence[MemberAssessment]) -> Preconditions:
