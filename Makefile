@@ -28,6 +28,7 @@ VENV_STAMP := $(VENV)/.made-from-lock
 # If .venv is not built yet, the demo uses a smaller environment without the test dependencies, so it starts sooner.
 DEMO_VENV := $(if $(wildcard $(VENV_STAMP)),$(VENV),.demo)
 SUITE ?= quick
+SUITES ?=
 JOBS ?= auto
 CPUS = $(shell nproc 2>/dev/null || echo 1)
 PYTEST_ARGS ?=
@@ -47,10 +48,10 @@ PYTEST = $(BIN)/python -m pytest -n $(JOBS) --dist $(DISTRIBUTION) --no-loadscop
 TOOLS := $(BIN)/python -m tools
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test-unit test test-all robustness mutate check docs format tools chart pages bench release lock stubs clean
+.PHONY: help demo test-unit test test-all test-status robustness mutate check docs format tools chart pages bench release lock stubs clean
 
 help: ## List the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 demo: $(DEMO_VENV)/.made-from-lock ## Back up, break and recover a local three-member etcd cluster (under a minute)
 	@$(DEMO_VENV)/bin/python -m tools
@@ -65,8 +66,11 @@ test-unit: $(VENV_STAMP) tools ## Run the unit tests of everything except the ad
 test: tools ## Run the quick tests, including some against real etcd and S3, or another suite with SUITE=NAME
 	$(PYTEST) $(PYTEST_ARGS)
 
-test-all: $(VENV_STAMP) ## Run every suite that has not yet passed on the current files (many hours)
-	@$(BIN)/python -m tools.all_suites
+test-all: $(VENV_STAMP) ## Run the suites that have not passed with their current inputs (many hours), or only SUITES='NAME ...'
+	@$(BIN)/python -m tools.all_suites $(SUITES)
+
+test-status: $(VENV_STAMP) ## List what `make test-all` would run, and how long it took last time
+	@$(BIN)/python -m tools.all_suites --status $(SUITES)
 
 SEED ?= 1
 ROUNDS ?= 20

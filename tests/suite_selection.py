@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Generator
 from pathlib import Path
@@ -16,6 +17,7 @@ _REAL_TESTS = Path(__file__).with_name("real")
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--suite", choices=list(_SUITES), help="run only the tests of this suite (see tests/suites.toml)")
+    parser.addoption("--list-suites", type=Path, metavar="FILE", help="write the test IDs of each suite as JSON")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -51,6 +53,11 @@ def pytest_pycollect_makeitem() -> Generator[None, object, object]:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
+    if path := config.getoption("list_suites"):
+        test_ids: dict[str, list[str]] = {name: [] for name in _SUITES}
+        for item in items:
+            test_ids[_suite_of(item)].append(item.nodeid)
+        path.write_text(json.dumps(test_ids), "utf-8")
     if selected := config.getoption("suite"):
         items[:] = [item for item in items if _suite_of(item) == selected]
 

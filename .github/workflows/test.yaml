@@ -42,14 +42,23 @@ jobs:
     runs-on: ubuntu-24.04
     outputs:
       suites: ${{ steps.all.outputs.suites || '["gate"]' }}
+      excluded: ${{ steps.all.outputs.excluded || '[]' }}
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - id: all
         if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+        # The suites with nodes take most of the time, so they run on one Python version.
         run: |
-          python3 -c 'import json, tools.suites as s; print("suites=" + json.dumps([*s.read_suites()]))' >> "$GITHUB_OUTPUT"
+          python3 - >> "$GITHUB_OUTPUT" <<'EOF'
+          import json
+          from tools.suites import read_suites
+
+          suites = read_suites()
+          print("suites=" + json.dumps(list(suites)))
+          print("excluded=" + json.dumps([{"python": "3.13", "suite": name} for name in suites if suites[name].has_nodes]))
+          EOF
 
   test:
     name: ${{ matrix.suite }} on Python ${{ matrix.python }}
@@ -61,6 +70,7 @@ jobs:
       matrix:
         python: ["3.11", "3.13"]
         suite: ${{ fromJSON(needs.select.outputs.suites) }}
+        exclude: ${{ fromJSON(needs.select.outputs.excluded) }}
     # The node image is built from Debian packages, and the tests create namespaces and cgroups as root.
     container:
       image: python:${{ matrix.python }}-bookworm

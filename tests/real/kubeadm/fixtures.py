@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -15,12 +16,15 @@ from real.kubeadm import pods
 from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.machines import Network
 from real.kubeadm.protected import ProtectedCluster
-from real.kubeadm.sites import KubeadmSite, Site, SystemdSite
 from real.kubeadm.store import ExternalS3Server
 from real.peers.local_cluster import EtcdBinaries
 from skips import skip_for_missing_program
 from tools import kubeadm
 from tools.image_archive import build_archive_from_checkout
+
+if TYPE_CHECKING:
+    # This module reads the README and the tutorials, which would make them inputs of every suite.
+    from real.kubeadm.sites import KubeadmSite, Site, SystemdSite
 
 
 def kubeadm_skip_reason() -> str:

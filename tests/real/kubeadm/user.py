@@ -12,7 +12,6 @@ import pexpect
 
 from builders.terminal import screen_text
 from real.kubeadm.machines import Machine, Network
-from real.readme_sandbox import INSTALL
 
 _PROMPTS = {
     "addresses": r"Connect to these nodes over SSH\? \(",
@@ -69,6 +68,9 @@ class User:
 
     def install(self, archive: Path, programs: dict[str, Path]):
         """Install etcd-dr as the README does, and the other programs that the README assumes."""
+        # Every suite imports this module, and would otherwise have the README as an input.
+        from real.readme_sandbox import INSTALL  # noqa: PLC0415
+
         self.prepare_installation(archive, programs)
         self.succeed(INSTALL)
 
