@@ -52,24 +52,11 @@ class SnapshotObjectCounter:
         self._counts = None
         self._most_affected = ()
         self._keys = KeyLossFinder(self._scope, self._context)
-        earlier = self._scope.state.objects
         try:
-            live = self._keys.count_keys(
-                living_records(path, scratch=path.parent, stop=self._context.raise_if_cancelled)
-            )
-            counts = count_objects(live)
-            deque(live, maxlen=0)  # count_objects stops early if there is no Kubernetes data
-            with open_versions(path) as versions:
-                if earlier is None or earlier.counts is None:
-                    changes = islice(self._until_cancelled(versions.changes()), _MAX_CHANGES)
-                    self._most_affected = rank_affected_namespaces(
-                        count_deletions_by_namespace(changes, prefixes={group.prefix for group in counts})
-                    )
-            self._counts = counts
-            self._keys.find_losses(path, counts, compact_revision=versions.compact_revision)
+            self._inspect(path)
         except Cancelled:
             raise
-        except Exception as error:  # noqa: BLE001 - counting must not fail the snapshot
+        except Exception as error:  # noqa: BLE001 - even a bug in the counting must not fail the snapshot
             log_failure(self._context.events, "objects.not_counted", error, level="warning", **self._scope.labels)
 
     def publish(self, snapshot: Snapshot, usage: UsageTable | None) -> None:
@@ -79,6 +66,32 @@ class SnapshotObjectCounter:
         self._scope.update(
             objects=counted.compared_with(self._scope.state.objects), key_evidence=self._keys.evidence(str(snapshot.id))
         )
+
+    def _inspect(self, path: Path) -> None:
+        counts = self._count_live_keys(path)
+        with open_versions(path) as versions:
+            if not self._has_baseline():
+                self._most_affected = self._rank_by_deletions(versions.changes(), counts)
+        self._counts = counts  # The counts are published even if the search for lost keys fails.
+        self._keys.find_losses(path, counts, compact_revision=versions.compact_revision)
+
+    def _count_live_keys(self, path: Path) -> ObjectCounts:
+        """Count the objects, and the keys for the `KeyLossFinder`, in one pass over the file."""
+        records = living_records(path, scratch=path.parent, stop=self._context.raise_if_cancelled)
+        counted_records = self._keys.count_keys(records)
+        counts = count_objects(counted_records)
+        deque(counted_records, maxlen=0)  # count_objects stops early if there is no Kubernetes data
+        return counts
+
+    def _has_baseline(self) -> bool:
+        earlier = self._scope.state.objects
+        return earlier is not None and earlier.counts is not None
+
+    def _rank_by_deletions(self, changes: Iterator[KeyVersion], counts: ObjectCounts) -> tuple[str, ...]:
+        """Return the namespaces with the most deletions in the file's revision history."""
+        limited_changes = islice(self._until_cancelled(changes), _MAX_CHANGES)
+        deletions = count_deletions_by_namespace(limited_changes, prefixes={group.prefix for group in counts})
+        return rank_affected_namespaces(deletions)
 
     def _until_cancelled(self, changes: Iterator[KeyVersion]) -> Iterator[KeyVersion]:
         for change in changes:
