@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
 from typing import Any, Self
 
 import yaml
@@ -29,7 +30,21 @@ _NODE_CONFIG = "/var/lib/kubelet/config.yaml"
 KUBELET_FILES = (*_FLAG_FILES, _NODE_CONFIG, _INSTANCE_CONFIG, _KUBESPRAY_CONFIG)
 CRICTL_CONFIG = "/etc/crictl.yaml"
 
-_FLAG = re.compile(r"""(?<![^\s"'=])--([\w-]+)(?:(?:=|[ \t]+(?![-\\]))["']?([^\s"'\\]*))?""")
+_COMMENT_LINE = re.compile(r"^\s*#.*", re.MULTILINE)
+_FLAG = re.compile(
+    r"""
+    (?<![^\s"'=])                  # A flag starts a word, a quoted string or the value of a variable.
+    --(?P<name>[\w-]+)
+    (?:                            # A Boolean flag may have no value.
+        (?: = | [ \t]+(?![-\\]) )  # Spaces also introduce a value, unless a flag or a line continuation follows.
+        ["']?
+        (?P<value>[^\s"'\\]*)
+    )?
+    """,
+    re.VERBOSE,
+)
+"""Matches a flag in an environment file, such as both flags in `KUBELET_EXTRA_ARGS="--max-pods 200 --v=2"`."""
+
 _MACHINE_FLAGS = frozenset(
     {
         *("hostname-override", "provider-id", "tls-cert-file", "tls-private-key-file"),
@@ -38,10 +53,16 @@ _MACHINE_FLAGS = frozenset(
         *("container-runtime-endpoint", "runtime-cgroups", "kubelet-cgroups"),
     }
 )
-_MACHINE_FIELDS = re.compile(
-    r"apiVersion|kind|address|healthzBindAddress|providerID|registerWithTaints|tls\w+File|authentication|staticPodPath"
-    r"|containerRuntimeEndpoint|resolvConf|volumePluginDir|\w+Cgroups?|enforceNodeAllocatable|reservedSystemCPUs"
+"""The flags that identify one machine, or that kubeadm and the kubelet's unit set for each machine."""
+
+_MACHINE_FIELDS = (
+    *("apiVersion", "kind"),  # These describe the file, and are not settings.
+    *("address", "healthzBindAddress", "providerID", "tls?*File"),  # the machine's identity
+    "registerWithTaints",  # `NodeMarks` selects these from the old Node.
+    *("authentication", "staticPodPath", "containerRuntimeEndpoint", "resolvConf", "volumePluginDir"),  # its paths
+    *("?*Cgroup", "?*Cgroups", "enforceNodeAllocatable", "reservedSystemCPUs"),  # its cgroups and processors
 )
+"""Shell-style patterns for the fields of Kubespray's KubeletConfiguration that a new machine does not take over."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,18 +91,14 @@ class KubeletSettings:
         cls, files: Mapping[str, bytes], *, defaults: Mapping[str, str], cluster_config: Mapping[str, Any] | None = None
     ) -> Self:
         """Read `KUBELET_FILES`. `defaults` are the flags that the cluster's data implies, for a backup without them."""
-        flags = {} if _FLAG_FILES[0] in files else dict(defaults)
+        flags = {} if KUBELET_FLAGS_FILE in files else dict(defaults)
         for path in _FLAG_FILES:
             flags |= parse_kubelet_flags(files.get(path, b""))
         is_kubespray = flags.get("config") == _KUBESPRAY_CONFIG
         config = parse_config_file(files.get(_KUBESPRAY_CONFIG if is_kubespray else _NODE_CONFIG, b""))
         socket = (parse_config_file(files.get(_INSTANCE_CONFIG, b"")) | config).get("containerRuntimeEndpoint")
         if is_kubespray:  # Kubespray writes the machine's own fields again when it is run.
-            overrides = {
-                name: value
-                for name, value in config.items()
-                if value is not None and not _MACHINE_FIELDS.fullmatch(str(name))
-            }
+            overrides = {name: value for name, value in config.items() if value is not None and _is_shared_field(name)}
         else:
             overrides = find_overrides(config, cluster_config or {})
         return cls(
@@ -119,8 +136,14 @@ class KubeletSettings:
 
 
 def parse_kubelet_flags(environment_file: bytes) -> dict[str, str]:
-    text = re.sub(r"(?m)^\s*#.*", "", environment_file.decode(errors="replace"))
-    return {match[1]: "true" if match[2] is None else match[2] for match in _FLAG.finditer(text)}
+    """Return the flags in all variables of the file, by name. A flag without a value is `true`."""
+    text = _COMMENT_LINE.sub("", environment_file.decode(errors="replace"))
+    return {flag["name"]: "true" if flag["value"] is None else flag["value"] for flag in _FLAG.finditer(text)}
+
+
+def _is_shared_field(name: object) -> bool:
+    """`name` is a YAML key, which can have any type."""
+    return not any(fnmatchcase(str(name), pattern) for pattern in _MACHINE_FIELDS)
 
 
 def _socket_path(socket: str) -> str:
