@@ -18,7 +18,7 @@ import hashlib
 import re
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -56,7 +56,7 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.external_backups.data_directory import BackupDependencies, OpenBackup, open_backup
 from etcd_dr.workflows.external_backups.data_time import newest_time_in
 from etcd_dr.workflows.external_backups.keys import describe_unused_keys
-from etcd_dr.workflows.external_backups.locations import BackupSource
+from etcd_dr.workflows.external_backups.locations import BackupSource, download_object
 from etcd_dr.workflows.external_backups.resolve import ResolvedBackup, open_resolved
 from etcd_dr.workflows.external_backups.unwrap import (
     MAX_PLAIN_BYTES,
@@ -170,7 +170,7 @@ def import_object(
     check_taken_at(request.taken_at, now=dependencies.context.clock.now())
     stored = dependencies.archive.store.head(key)
     with (
-        _download(stored, dependencies) as path,
+        download_object(dependencies.archive.store, stored.key, dependencies, size_bytes=stored.size_bytes) as path,
         _open(BackupSource(path, dependencies.archive.store.url(key)), request, catalog, dependencies) as opened,
     ):
         backup, resolved = opened
@@ -224,18 +224,6 @@ def foreign_objects(store: ObjectStore, prefix: str, *, layout: ClusterLayout) -
     for stored in store.list(prefix):
         if stored.size_bytes and not stored.key.startswith(reserved_prefixes):
             yield stored
-
-
-@contextmanager
-def _download(stored: StoreEntry, dependencies: ImportDependencies) -> Iterator[Path]:
-    with dependencies.scratch.create(expected_bytes=stored.size_bytes) as scratch:
-        with (
-            dependencies.context.phase("fetching", total_bytes=stored.size_bytes),
-            dependencies.archive.store.read(stored.key) as chunks,
-        ):
-            for chunk in dependencies.context.track_chunks(chunks):
-                scratch.append(chunk)
-        yield scratch.path
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ import posixpath
 import shlex
 import stat
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import cached_property
@@ -200,13 +200,21 @@ class BackupBucket:
         return self._downloads[name]
 
     def _download(self, file: ListedBackupFile) -> Path:
-        context = self._dependencies.context
-        scratch = self._cleanup.enter_context(self._dependencies.scratch.create(expected_bytes=file.size_bytes))
-        with (
-            context.phase("fetching", total_bytes=file.size_bytes),
-            self._store.read(self._listing[0] + file.name) as chunks,
-        ):
+        key = self._listing[0] + file.name
+        download = download_object(self._store, key, self._dependencies, size_bytes=file.size_bytes)
+        path = self._cleanup.enter_context(download)
+        os.utime(path, (file.modified_at.timestamp(),) * 2)
+        return path
+
+
+@contextmanager
+def download_object(
+    store: ReadableStore, key: str, dependencies: UnwrapDependencies, *, size_bytes: int
+) -> Iterator[Path]:
+    """Yield the path of a scratch file with the object's content. The file is deleted on exit."""
+    context = dependencies.context
+    with dependencies.scratch.create(expected_bytes=size_bytes) as scratch:
+        with context.phase("fetching", total_bytes=size_bytes), store.read(key) as chunks:
             for chunk in context.track_chunks(chunks):
                 scratch.append(chunk)
-        os.utime(scratch.path, (file.modified_at.timestamp(),) * 2)
-        return scratch.path
+        yield scratch.path
