@@ -15,6 +15,7 @@ import pytest
 
 from builders.command_line import CommandLine, CommandResult
 from builders.status_screen import assert_fits_one_screen
+from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 from fakes.etcd_section import create_authority
 from fakes.polling import poll_until
 from real.etcd_command_line import assert_fails_with, command_line, etcdctl_environment, poll_health
@@ -43,77 +44,110 @@ def poll_status(cli: CommandLine, first_words: str) -> CommandResult:
 
 
 @pytest.mark.suite("quick")
-def test_save_members_and_health_work_with_etcdctls_environment(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
-    cli = command_line(cluster := fresh_cluster(), tmp_path)
-    members_arguments = ("members", "--endpoints", cluster.endpoints[0], "-o", "json")
+class TestHealthyCluster:
+    @pytest.fixture
+    def cli(self, cluster_of_class: LocalCluster, tmp_path: Path) -> CommandLine:
+        return command_line(cluster_of_class, tmp_path)
 
-    def roles(result: CommandResult) -> list[str]:
-        return sorted(row["role"] for row in result.document["members"])
+    @pytest.fixture
+    def saved(self, cli: CommandLine) -> CommandResult:
+        result = cli("snapshot", "save", "-o", "json", "--label", "change=4711")
+        assert result.status == 0, result.err
+        return result
 
-    saved = cli("snapshot", "save", "-o", "json", "--label", "change=4711")
-    members = poll_until(
-        lambda: cli(*members_arguments), lambda result: roles(result) == ["follower", "follower", "leader"]
-    )
-    health = poll_health(cli, "-o", "json")
+    def test_save_verifies_the_snapshot_against_the_members(self, saved: CommandResult) -> None:
+        verifications = {verification["level"]: verification["result"] for verification in saved.document["proofs"]}
 
-    assert saved.status == 0, saved.err
-    verifications = {verification["level"]: verification["result"] for verification in saved.document["proofs"]}
-    assert verifications == {"stored": "passed", "intact": "passed", "consistent": "passed"}
-    assert saved.document["snapshot"]["level"] == "consistent"
-    assert cli("snapshot", "list", "-o", "json").document["snapshots"][0] == saved.document["snapshot"] | {
-        "caution": None
-    }
-    assert [row["label"] for row in members.document["members"]] == ["m1", "m2", "m3"]
-    assert roles(members) == ["follower", "follower", "leader"]
-    assert health.status == 0
-    codes = {finding["code"] for finding in health.document["findings"]}
-    assert codes <= {"member.version_affected"}  # The installed etcd can be an older release with known bugs.
-    assert health.document["severity"] == ("info" if codes else "ok")
-    assert health.document["quorum"]["verdict"] == "held"
+        assert verifications == {"stored": "passed", "intact": "passed", "consistent": "passed"}
+        assert saved.document["snapshot"]["level"] == "consistent"
 
-    healthy = "WARNING default: etcd is healthy, backups are not scheduled, recoverable with warnings"
-    assert poll_status(cli, healthy).status == 1
-    Path(cli.store).rename(tmp_path / "unmounted")
-    assert poll_status(cli, "UNKNOWN default: etcd is healthy, backup age is unknown,").status == 3
+    def test_list_shows_the_saved_snapshot(self, cli: CommandLine, saved: CommandResult) -> None:
+        listed = cli("snapshot", "list", "-o", "json")
 
+        assert listed.document["snapshots"][0] == saved.document["snapshot"] | {"caution": None}
 
-def test_save_identifies_its_cluster_in_a_store_with_several_clusters(cli: CommandLine, tmp_path: Path) -> None:
-    """The cluster markers map etcd's cluster ID to a name.
+    def test_members_finds_all_members_from_one_endpoint(
+        self, cli: CommandLine, cluster_of_class: LocalCluster
+    ) -> None:
+        def roles(result: CommandResult) -> list[str]:
+            return sorted(row["role"] for row in result.document["members"])
 
-    `snapshot list` does not contact etcd, so it needs the name.
-    """
-    assert cli("snapshot", "save", "--cluster", "prod", "-o", "json").status == 0
-    other = tmp_path / "store" / "v1" / "lab"
-    other.mkdir()
-    (other / "cluster.json").write_text(
-        '{"version": 1, "cluster": "lab", "etcd_cluster_ids": ["00000000000000aa"], '
-        '"created_at": "2026-08-20T03:00:00Z", "created_by": "test"}'
-    )
+        members = poll_until(
+            lambda: cli("members", "--endpoints", cluster_of_class.endpoints[0], "-o", "json"),
+            lambda result: roles(result) == ["follower", "follower", "leader"],
+        )
 
-    saved = cli("snapshot", "save", "-o", "json")
-    health = cli("health", "-o", "json")
-    listed = cli("snapshot", "list")
+        assert [row["label"] for row in members.document["members"]] == ["m1", "m2", "m3"]
+        assert roles(members) == ["follower", "follower", "leader"]
 
-    assert saved.status == 0, saved.err
-    assert saved.document["snapshot"]["cluster"] == "prod"
-    assert health.document["cluster"] == "prod"
-    assert listed.status == 64
+    @pytest.mark.usefixtures("saved")
+    def test_health_finds_no_problem(self, cli: CommandLine) -> None:
+        health = poll_health(cli, "-o", "json")
+
+        codes = {finding["code"] for finding in health.document["findings"]}
+        assert health.status == 0
+        assert codes <= {"member.version_affected"}  # The installed etcd can be an older release with known bugs.
+        assert health.document["severity"] == ("info" if codes else "ok")
+        assert health.document["quorum"]["verdict"] == "held"
+
+    @pytest.mark.usefixtures("saved")
+    def test_status_warns_that_backups_are_not_scheduled(self, cli: CommandLine) -> None:
+        summary = "WARNING default: etcd is healthy, backups are not scheduled, recoverable with warnings"
+
+        assert poll_status(cli, summary).status == 1
+
+    @pytest.mark.usefixtures("saved")
+    def test_status_is_unknown_if_the_store_is_missing(self, cli: CommandLine, tmp_path: Path) -> None:
+        Path(cli.store).rename(tmp_path / "unmounted")
+
+        assert poll_status(cli, "UNKNOWN default: etcd is healthy, backup age is unknown,").status == 3
 
 
-def test_save_to_a_file_is_compatible_with_etcdctl(cli: CommandLine, stock_tools: StockTools, tmp_path: Path) -> None:
-    file = tmp_path / "plain.db"
+class TestStoreWithSeveralClusters:
+    """The cluster markers map etcd's cluster ID to a name."""
 
-    result = cli("snapshot", "save", file, "-o", "json")
-    status = cli("snapshot", "status", file, "-o", "json").document
-    expected = stock_tools.snapshot_status(file)
+    @pytest.fixture(autouse=True)
+    def _add_clusters(self, cli: CommandLine) -> None:
+        assert cli("snapshot", "save", "--cluster", "prod", "-o", "json").status == 0
+        other = Path(cli.store) / "v1" / "lab"
+        other.mkdir()
+        (other / "cluster.json").write_text(
+            '{"version": 1, "cluster": "lab", "etcd_cluster_ids": ["00000000000000aa"], '
+            '"created_at": "2026-08-20T03:00:00Z", "created_by": "test"}'
+        )
+
+    def test_save_identifies_its_cluster(self, cli: CommandLine) -> None:
+        saved = cli("snapshot", "save", "-o", "json")
+
+        assert saved.status == 0, saved.err
+        assert saved.document["snapshot"]["cluster"] == "prod"
+
+    def test_health_identifies_its_cluster(self, cli: CommandLine) -> None:
+        assert cli("health", "-o", "json").document["cluster"] == "prod"
+
+    def test_list_needs_the_name_because_it_does_not_contact_etcd(self, cli: CommandLine) -> None:
+        assert cli("snapshot", "list").status == 64
+
+
+def test_save_to_a_file_creates_only_that_file(cli: CommandLine, tmp_path: Path) -> None:
+    result = cli("snapshot", "save", tmp_path / "plain.db", "-o", "json")
 
     assert result.status == 0, result.err
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["plain.db", "store"]
+
+
+def test_status_of_a_saved_file_agrees_with_etcdctl(cli: CommandLine, stock_tools: StockTools, tmp_path: Path) -> None:
+    file = tmp_path / "plain.db"
+    cli("snapshot", "save", file)
+    expected = stock_tools.snapshot_status(file)
+
+    status = cli("snapshot", "status", file, "-o", "json").document
+
     assert status["is_restorable"]
     assert status["status"]["status_hash"] == expected["hash"]
     assert status["status"]["revision"] == expected["revision"]
     assert status["status"]["total_size_bytes"] == expected["totalSize"]
     assert expected["totalKey"] in (status["status"]["all_records"], status["status"]["live_keys"])
-    assert sorted(path.name for path in tmp_path.iterdir()) == ["plain.db", "store"]
 
 
 def read_reports_until(stream: IO[str], *, verdict: str, exit_status: int) -> list[dict[str, Any]]:
@@ -129,12 +163,8 @@ def health_state(report: dict[str, Any]) -> object:
     return report["quorum"]["verdict"], findings
 
 
-def test_health_and_save_as_members_fail_one_by_one(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
-    """The watch reports each change once, exit statuses follow Nagios, and the last member still provides a
-    snapshot.
-    """
+def test_health_watch_reports_each_change_once(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
     cluster = fresh_cluster()
-    cli = command_line(cluster, tmp_path)
     arguments = ["health", "--watch", "--interval", "200ms", "-o", "json"]
     watch = subprocess.Popen(ETCD_DR + arguments, env=os.environ | etcdctl_environment(cluster), cwd=tmp_path, **PIPES)
     try:
@@ -145,53 +175,120 @@ def test_health_and_save_as_members_fail_one_by_one(fresh_cluster: FreshCluster,
         rest, errors = watch.communicate()
     finally:
         watch.kill()
+
     assert all(health_state(a) != health_state(b) for a, b in pairwise([*reports, *map(json.loads, rest.splitlines())]))
     assert (watch.returncode, errors) in [(1, ""), (2, "")], rest
 
-    warning = "WARNING default: has quorum but no fault tolerance"
-    one_down = poll_until(lambda: cli("health", "--no-snapshots"), lambda result: result.out.startswith(warning))
-    assert one_down.status == 1
-    assert one_down.out.startswith(warning)
-    assert "m3" in one_down.out
-    assert "member.unreachable" in poll_status(cli, "CRITICAL default: etcd has no fault tolerance, there is no").out
 
-    cluster.member("m2").kill()
-    two_down = poll_until(  # The survivor reports a leader until its election timeout.
-        lambda: cli("health", "--no-snapshots", "-o", "json"),
-        lambda result: bool(result.document["quorum"]["verdict"] == "lost-may-return"),
-    )
-    assert two_down.status == 2
-    assert two_down.document["quorum"]["verdict"] == "lost-may-return"
+class TestOneMemberDown:
+    @pytest.fixture
+    def cli(self, cluster_of_class: LocalCluster, tmp_path: Path) -> CommandLine:
+        cluster_of_class.member("m3").kill()
+        return command_line(cluster_of_class, tmp_path)
+
+    def test_health_warns_about_the_member(self, cli: CommandLine) -> None:
+        warning = "WARNING default: has quorum but no fault tolerance"
+
+        health = poll_until(lambda: cli("health", "--no-snapshots"), lambda result: result.out.startswith(warning))
+
+        assert health.status == 1
+        assert health.out.startswith(warning)
+        assert "m3" in health.out
+
+    def test_status_reports_the_unreachable_member(self, cli: CommandLine) -> None:
+        status = poll_status(cli, "CRITICAL default: etcd has no fault tolerance, there is no")
+
+        assert "member.unreachable" in status.out
+
+
+class TestTwoMembersDown:
+    """A command waits for its timeouts if there is no quorum, so the tests share the results of `health` and `save`."""
+
+    @pytest.fixture(scope="class")
+    @staticmethod
+    def cli(cluster_of_class: LocalCluster, tmp_path_factory: pytest.TempPathFactory) -> CommandLine:
+        cluster_of_class.member("m3").kill()
+        cluster_of_class.member("m2").kill()
+        return command_line(cluster_of_class, tmp_path_factory.mktemp("outage"))
+
+    @pytest.fixture(scope="class")
+    @staticmethod
+    def health(cli: CommandLine) -> CommandResult:
+        """The report after the survivor's election timeout. Until then, the survivor reports a leader."""
+        return poll_until(
+            lambda: cli("health", "--no-snapshots", "-o", "json"),
+            lambda result: bool(result.document["quorum"]["verdict"] == "lost-may-return"),
+        )
+
+    @pytest.fixture(scope="class")
+    @staticmethod
+    def saved(cli: CommandLine, health: CommandResult) -> CommandResult:
+        """The result of a save after `health` has confirmed the loss of quorum."""
+        return cli("snapshot", "save")
+
+    def test_health_is_critical(self, health: CommandResult) -> None:
+        assert health.status == 2
+        assert health.document["quorum"]["verdict"] == "lost-may-return"
+
+    def test_the_last_member_still_provides_a_snapshot(self, saved: CommandResult) -> None:
+        assert saved.status == 0
+
+    @pytest.mark.usefixtures("saved")
+    def test_status_reports_one_cause_and_suggests_a_restore(self, cli: CommandLine) -> None:
+        status = poll_status(cli, "CRITICAL default: etcd has no quorum,")
+
+        assert status.status == 2
+        assert status.out.count("  code: ") == 1
+        assert "etcd-dr restore" in status.out
+
+
+def test_save_adds_nothing_to_the_store_if_all_members_are_down(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
+    cluster = fresh_cluster(size=1)
+    cli = command_line(cluster, tmp_path)
     assert cli("snapshot", "save").status == 0
-    outage = poll_status(cli, "CRITICAL default: etcd has no quorum,")
-    assert outage.status == 2
-    assert outage.out.count("  code: ") == 1
-    assert "etcd-dr restore" in outage.out
-
     cluster.kill()
-    assert cli("snapshot", "save").status == 69
+
+    result = cli("snapshot", "save")
+
+    assert result.status == 69
     assert len(list(tmp_path.glob("store/**/data"))) == 1
 
 
-def test_wrong_certificates_are_reported_by_save_and_health(cli: CommandLine, tmp_path: Path) -> None:
-    other = create_authority(tmp_path).issue("other")
-    plain = cli.environment["ETCDCTL_ENDPOINTS"].replace("https", "http")
-    save = ("snapshot", "save", "-o", "json", "--log-level", "error")
+class TestWrongTlsSettings:
+    SAVE = ("snapshot", "save", "-o", "json", "--log-level", "error")
 
-    def codes(result: CommandResult) -> set[str]:
-        return {member["failure_code"] for member in result.document["members"]}
+    @pytest.fixture
+    def other(self, tmp_path: Path) -> TlsFiles:
+        """A client certificate from another authority."""
+        return create_authority(tmp_path).issue("other")
 
-    for arguments in (
-        ("--cacert", other.ca),
-        ("--cert", other.certificate, "--key", other.key),
-        ("--endpoints", plain),
-    ):
-        assert_fails_with(cli(*save, *arguments), status=77, code="etcd.tls")
-    assert_fails_with(cli(*save, "--key", other.key), status=78, code="config")
-    health_arguments = ("health", "--no-snapshots", "--cacert", other.ca, "-o", "json")
-    health = poll_until(lambda: cli(*health_arguments), lambda result: codes(result) == {"etcd.tls"})
-    assert health.status in (2, 3)
-    assert codes(health) == {"etcd.tls"}
+    def test_save_reports_an_untrusted_server(self, cli: CommandLine, other: TlsFiles) -> None:
+        assert_fails_with(cli(*self.SAVE, "--cacert", other.ca), status=77, code="etcd.tls")
+
+    def test_save_reports_a_rejected_client_certificate(self, cli: CommandLine, other: TlsFiles) -> None:
+        result = cli(*self.SAVE, "--cert", other.certificate, "--key", other.key)
+
+        assert_fails_with(result, status=77, code="etcd.tls")
+
+    def test_save_reports_an_endpoint_without_tls(self, cli: CommandLine) -> None:
+        endpoints = cli.environment["ETCDCTL_ENDPOINTS"].replace("https", "http")
+
+        assert_fails_with(cli(*self.SAVE, "--endpoints", endpoints), status=77, code="etcd.tls")
+
+    def test_save_rejects_a_key_that_does_not_match_the_certificate(self, cli: CommandLine, other: TlsFiles) -> None:
+        assert_fails_with(cli(*self.SAVE, "--key", other.key), status=78, code="config")
+
+    def test_health_reports_an_untrusted_server(self, cli: CommandLine, other: TlsFiles) -> None:
+        def codes(result: CommandResult) -> set[str]:
+            return {member["failure_code"] for member in result.document["members"]}
+
+        health = poll_until(
+            lambda: cli("health", "--no-snapshots", "--cacert", other.ca, "-o", "json"),
+            lambda result: codes(result) == {"etcd.tls"},
+        )
+
+        assert health.status in (2, 3)
+        assert codes(health) == {"etcd.tls"}
 
 
 def configure(cli: CommandLine, cluster: LocalCluster, cluster_yaml: str) -> None:
@@ -215,20 +312,27 @@ def test_save_works_with_only_a_configuration_file(cli: CommandLine, shared_clus
     assert cli("snapshot", "show", "-o", "json").document["manifest"]["labels"] == {"site": "a"}
 
 
-def test_verify_checks_consistency_only_if_members_are_available(cli: CommandLine) -> None:
-    assert cli("snapshot", "save").status == 0
+class TestVerify:
+    @pytest.fixture(autouse=True)
+    def _save_snapshot(self, cli: CommandLine) -> None:
+        assert cli("snapshot", "save").status == 0
 
-    with_members = cli("snapshot", "verify", "--level", "consistent", "-o", "json")
-    cli.environment = {"ETCD_DR_STORE": cli.store}
-    without_members = cli("snapshot", "verify", "-o", "json")
-    consistency_required = cli("snapshot", "verify", "--level", "consistent")
+    def test_checks_consistency_with_the_members(self, cli: CommandLine) -> None:
+        result = cli("snapshot", "verify", "--level", "consistent", "-o", "json")
 
-    assert with_members.status == 0, with_members.err
-    assert [verification["level"] for verification in without_members.document["verified"][0]["proofs"]] == [
-        "stored",
-        "intact",
-    ]
-    assert consistency_required.status == 69
+        assert result.status == 0, result.err
+
+    def test_checks_only_the_file_without_members(self, cli: CommandLine) -> None:
+        cli.environment = {"ETCD_DR_STORE": cli.store}
+
+        verifications = cli("snapshot", "verify", "-o", "json").document["verified"][0]["proofs"]
+
+        assert [verification["level"] for verification in verifications] == ["stored", "intact"]
+
+    def test_fails_without_members_if_consistency_is_required(self, cli: CommandLine) -> None:
+        cli.environment = {"ETCD_DR_STORE": cli.store}
+
+        assert cli("snapshot", "verify", "--level", "consistent").status == 69
 
 
 @pytest.mark.suite("snapshots")

@@ -139,6 +139,13 @@ def fresh_cluster(etcd_binaries: EtcdBinaries) -> Iterator[Callable[..., LocalCl
         yield start
 
 
+@pytest.fixture(scope="class")
+def cluster_of_class(etcd_binaries: EtcdBinaries) -> Iterator[LocalCluster]:
+    """Three members for the tests of one class, whose own fixtures can put the cluster into any state."""
+    with _scratch_directory() as directory, LocalCluster(directory, binaries=etcd_binaries) as cluster:
+        yield cluster
+
+
 @pytest.fixture
 def load_writer() -> Iterator[Callable[..., LoadWriter]]:
     """Write into a cluster until the test ends: `load = load_writer(cluster, seed=1)`, then `load.wait_for(200)`."""
