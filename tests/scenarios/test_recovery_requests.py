@@ -10,9 +10,11 @@ import pytest
 
 from builders.recovery import RecoveryHarness
 from etcd_dr.domain.operator.recovery_fields import RecoverySpec
-from etcd_dr.domain.operator.recovery_requests import spec_of
+from etcd_dr.domain.operator.recovery_requests import assessment_fields, spec_of
 from etcd_dr.domain.operator.requests import RequestKind, RequestPhase, RequestSpec
 from etcd_dr.domain.recovery.assessment import QuorumStatus
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
+from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
 from etcd_dr.errors import IdentityMissing, NodeFault
 from fakes.request_api import FakeRequestApi
 from scenarios.recovery_controller import ControllerDriver, spec_patches
@@ -356,6 +358,16 @@ def test_suggested_command_selects_an_option_that_still_needs_approval(
     assert driver.details.plan.method == "restore"
     driver.assert_phase(RequestPhase.AWAITING_APPROVAL)
     assert_not_started(recovery)
+
+
+def test_suggested_command_keeps_the_requested_revision(recovery: RecoveryHarness, api: FakeRequestApi) -> None:
+    create_request(api, revision=42)
+    [request] = api.list(RequestKind.RECOVERY).requests
+    restore = Candidate(method=RecoveryMethod.RESTORE, summary="restore", loss=NO_LOSS, named="--at-revision 42")
+
+    [option] = assessment_fields(request, recovery.assessment(), [restore])["options"]
+
+    assert spec_patches(option.choose) == [{"revision": 42}]
 
 
 @pytest.mark.suite("integration")

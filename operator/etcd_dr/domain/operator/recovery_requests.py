@@ -65,7 +65,11 @@ _MAX_PLAN_AGE = timedelta(hours=1)
 As long as the cluster accepts writes, the actual data loss keeps growing beyond the plan's estimate.
 """
 _CANDIDATE_FIELDS = ("way", "member", "volume", "snapshot", "at", "revision", "rollBack")
-_SPEC_FIELDS = {option.flag.name: spec_field for spec_field, option in SPEC_OPTIONS.items()}
+_SPEC_FIELDS = {
+    spelling: spec_field
+    for spec_field, option in SPEC_OPTIONS.items()
+    for spelling in option.flag.spellings or (option.flag.name,)
+}
 _RESUME_OR_ABORT_COMMAND = re.compile(r"etcd-dr recover (resume|abort) [\w-]+")
 
 
