@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.inspection.quorum_status import assess_quorum
 from etcd_dr.domain.recovery.planning.step_list import StepList
@@ -59,11 +60,13 @@ def with_launch(original: MemberAssessment, **changes: Any) -> MemberAssessment:
     return with_node(original, etcd=replace(original.launch, **changes))
 
 
-def cluster(*members: MemberAssessment, **changes: Any) -> Assessment:
+def cluster(*members: MemberAssessment, platform: str = "static-pod", **changes: Any) -> Assessment:
     """Return a kubeadm cluster, which has quorum if any member is healthy. `changes` are fields of `Assessment`."""
     has_quorum = any(m.verdict is MemberVerdict.HEALTHY for m in members)
     status = assess_quorum(members, has_quorum=has_quorum, quorum_reason="etcd confirmed the quorum")
-    return replace(Assessment("prod", NOW, "static-pod", 0xC1, members, status.quorum, status.reason), **changes)
+    return replace(
+        Assessment("prod", NOW, get_platform(platform), 0xC1, members, status.quorum, status.reason), **changes
+    )
 
 
 def cluster_with_quorum(*others: MemberAssessment, **changes: Any) -> Assessment:

@@ -26,6 +26,7 @@ from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.etcd import LaunchConfig
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import NO_MISSING_FILES, Candidate, MissingControlPlaneFiles, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.losses import Loss
@@ -245,7 +246,7 @@ class RecoveryHarness(FakeEnvironment):
         return Assessment(
             cluster="prod",
             assessed_at=self.clock.now(),
-            platform=self.control_plane.platform,
+            platform=get_platform(self.control_plane.platform),
             cluster_id=_OLD_CLUSTER_ID,
             members=members,
             quorum=self.quorum,

@@ -27,6 +27,7 @@ from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.platforms import KUBEADM
 from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, MemberVerdict, NodeInspection
 from etcd_dr.domain.recovery.inspection.assessor import assess
 from etcd_dr.errors import NodeDenied, NodeUnreachable
@@ -130,7 +131,7 @@ def findings(report: NodeReport) -> dict[str, str]:
 def assess_member(report: NodeReport) -> MemberAssessment:
     inspection = NodeInspection("cp1", "here", ProbeResult(report))
     cluster = with_unreachable(healthy(1), "m1")
-    [member] = assess(AssessmentInput("prod", "static-pod", START_TIME, cluster, inspections=(inspection,))).members
+    [member] = assess(AssessmentInput("prod", KUBEADM, START_TIME, cluster, inspections=(inspection,))).members
     return member
 
 
@@ -506,7 +507,7 @@ def test_stopped_member_is_awaited_at_its_configured_client_url_instead_of_the_r
     inspection = NodeInspection("cp1", "here", ProbeResult(node.node().inspect(deadline=TIMEOUT_SECONDS)))
     cluster = replace(healthy(1), endpoints=endpoints)
 
-    [member] = assess(AssessmentInput("prod", "static-pod", START_TIME, cluster, inspections=(inspection,))).members
+    [member] = assess(AssessmentInput("prod", KUBEADM, START_TIME, cluster, inspections=(inspection,))).members
 
     assert member.client_urls == ("https://m1.example:2379",)
     assert member.endpoint == new_url

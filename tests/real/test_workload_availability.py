@@ -16,7 +16,7 @@ from etcd_dr.adapters.kubernetes.workloads import KubeWorkloadApi
 from etcd_dr.domain.operator.recovery_requests import summarize_report
 from etcd_dr.domain.recovery.reporting.report import RecoveryReport
 from etcd_dr.domain.workloads.expected import ExpectedWorkload
-from etcd_dr.wiring.execution import ExecutionWiring
+from etcd_dr.wiring.platform import PlatformWiring
 from etcd_dr.workflows.recovery.applications import observer as observer_module
 from etcd_dr.workflows.recovery.applications.observer import WorkloadObserver
 from etcd_dr.workflows.recovery.applications.stranded_pods import StrandedPods
@@ -255,7 +255,9 @@ def test_restore_reports_the_workloads_and_a_later_command_checks_again(
         assert "Unencrypted copies" in screen
 
         # The wait is bounded, and the result is everywhere except in the store.
-        monkeypatch.setattr(ExecutionWiring, "limits", lambda *_: replace(RecoveryLimits(), workloads_deadline=0))
+        monkeypatch.setattr(
+            PlatformWiring, "recovery_limits", lambda *_: replace(RecoveryLimits(), workloads_deadline=0)
+        )
         site.cli.environment["KUBECONFIG"] = str(server.admin_kubeconfig)
         result = site.cli("restore", snapshot, "--allow-data-loss", "--yes", "-o", "json")
         assert result.status == 0, result.err

@@ -22,6 +22,7 @@ from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.domain.operator.recovery_fields import RecoveryResourceDetails
 from etcd_dr.domain.operator.recovery_requests import details_of
 from etcd_dr.domain.operator.requests import RequestKind, RequestPhase, RequestResource
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery.assessment import AssessmentInput, UserDeclaration
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
@@ -87,7 +88,9 @@ class _HarnessSession(ConfiguredRecoverySession):
     def _assess_cluster(self, statements: Mapping[str, UserDeclaration], **_: object) -> AssessmentResult:
         now = self.context.clock.now()
         self.on_assessment()
-        inputs = AssessmentInput("prod", "pods", now, Observation(now, ()), (), ProbeResult(self.recovery.catalog))
+        inputs = AssessmentInput(
+            "prod", get_platform("pods"), now, Observation(now, ()), (), ProbeResult(self.recovery.catalog)
+        )
         return AssessmentResult(self.recovery.assessment(), inputs)
 
 

@@ -27,6 +27,7 @@ from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.domain.nodes.expectations import ControlPlaneFacts, Expectations, ReprovisionProblem
 from etcd_dr.domain.nodes.installation import KUBELET_CONFIG_FILE, UpgradeBackup
 from etcd_dr.domain.nodes.report import NodeReport, UnitState
+from etcd_dr.domain.platforms import KUBEADM
 from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.checks.blockers import check_environment, check_findings
@@ -99,7 +100,7 @@ def plan_restore(recovery: RecoveryHarness, *, catalog=None, is_serving: bool = 
         "catalog": ProbeResult(catalog or recovery.catalog),
         "log": ProbeResult(read_change_log(recovery.archive)),
     }
-    inputs = AssessmentInput("prod", "static-pod", now, Observation(now, ()), **stored)
+    inputs = AssessmentInput("prod", KUBEADM, now, Observation(now, ()), **stored)
     result = AssessmentResult(replace(assessment, members=members), inputs)
     log = read_log(result, RecoveryLogReader(recovery.archive, lambda: recovery.decoder), options=options)
     candidates = propose_recovery(result, options=options, log_reading=log)
@@ -401,7 +402,7 @@ def test_refuses_to_install_an_older_version_than_the_data(recovery: RecoveryHar
         with_manifest(recovery.snapshot, expects=recovery.snapshot.expects.replace(reprovision=(conflict,)))
     )
     now = recovery.clock.now()
-    inputs = AssessmentInput("prod", "static-pod", now, Observation(now, ()), catalog=ProbeResult(catalog))
+    inputs = AssessmentInput("prod", KUBEADM, now, Observation(now, ()), catalog=ProbeResult(catalog))
     init = InitControlPlane(id="init", phase=99, node="cp1")
     plan = recovery.plan.model_copy(update={"steps": (*recovery.plan.steps, init), "new_machines": {"cp1": "m1"}})
     result = AssessmentResult(recovery.assessment(), inputs)

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from builders.recovery import RecoveryHarness, after_step
-from etcd_dr.cli.recovery.platform import RecoveryCli
+from etcd_dr.cli.platforms import platform_cli
 from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.execution.journal import EntryKind, RecoveryState
 from etcd_dr.errors import NodeFault, PlanStale, StepFailed
@@ -170,9 +170,7 @@ def test_abort_states_a_loss_only_if_other_data_may_have_served(without_quorum, 
     without_quorum.control_plane.node("cp2").deny(failed_call, times=1)
     without_quorum.run_expecting_failure()
 
-    statement = RecoveryCli.for_platform("systemd").describe_abort(
-        without_quorum.position, is_serving=lambda: is_serving
-    )
+    statement = platform_cli("systemd").describe_abort(without_quorum.position, is_serving=lambda: is_serving)
 
     assert ("loses all writes" in statement) == loses_writes
     assert ("nothing is lost" in statement) != loses_writes

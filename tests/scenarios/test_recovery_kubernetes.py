@@ -12,7 +12,7 @@ import pytest
 from builders.planning import PlanningHarness
 from builders.recovery import NODES, RecoveryHarness
 from etcd_dr.cli.output import Screen, draw
-from etcd_dr.cli.recovery.platform import RecoveryCli
+from etcd_dr.cli.platforms import platform_cli
 from etcd_dr.cli.recovery.result_pages import outcome_page
 from etcd_dr.domain.objects.relaxed_webhooks import RelaxedConfiguration
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
@@ -371,7 +371,7 @@ def test_failure_warns_against_an_abort_only_if_it_discards_writes(recovery: Rec
 
     assert error.next_step.count("has been verified") == 1
     assert ("Aborting now discards all writes" in error.next_step) == creates_cluster
-    statement = RecoveryCli.for_platform("kubeadm").describe_abort(recovery.position, is_serving=lambda: True)
+    statement = platform_cli("static-pod").describe_abort(recovery.position, is_serving=lambda: True)
     assert ("loses all writes" in statement) == creates_cluster
 
 

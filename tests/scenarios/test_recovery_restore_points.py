@@ -19,6 +19,7 @@ from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.output import Screen
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.domain.members.observation import Observation, ProbeResult
+from etcd_dr.domain.platforms import KUBEADM
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions, RecoveryMethod
@@ -109,7 +110,7 @@ def propose(
     now = recovery.clock.now()
     catalog = ProbeResult(recovery.catalog)
     log = ProbeResult(read_change_log(recovery.archive))
-    inputs = AssessmentInput("prod", "static-pod", now, Observation(now, ()), (), catalog, log=log)
+    inputs = AssessmentInput("prod", KUBEADM, now, Observation(now, ()), (), catalog, log=log)
     result = AssessmentResult(recovery.assessment(), inputs)
     reader = RecoveryLogReader(recovery.archive, load_decoder or (lambda: recovery.decoder))
     return result, propose_recovery(result, options=options, log_reading=read_log(result, reader, options=options))

@@ -9,8 +9,7 @@ import pytest
 from etcd_dr.config.connections import ControlPlaneSection, NodeSection
 from etcd_dr.config.target import Target
 from etcd_dr.errors import NodeUnreachable
-from etcd_dr.wiring.snapshot_files import with_default_files
-from etcd_dr.wiring.systemd import backups
+from etcd_dr.wiring.systemd import platform
 
 
 @pytest.mark.parametrize(
@@ -21,8 +20,10 @@ def test_files_are_included_if_any_node_has_an_api_server(
     monkeypatch: pytest.MonkeyPatch, api_server_manifests: list[object], includes_files: bool
 ) -> None:
     plane = Mock(nodes=[Mock(read_file=Mock(side_effect=[manifest])) for manifest in api_server_manifests])
-    monkeypatch.setattr(backups, "open_control_plane", lambda *_: plane)
+    monkeypatch.setattr(platform, "open_control_plane", lambda *_: plane)
     nodes = (NodeSection(name="cp1"), NodeSection(name="cp2"))
     target = Target(control_plane=ControlPlaneSection(platform="systemd", nodes=nodes), ssh_nodes=nodes)
 
-    assert with_default_files(target, Mock()).control_plane_files.kubeadm is includes_files
+    with_defaults = platform.SystemdWiring().with_default_files(target, Mock())
+
+    assert with_defaults.control_plane_files.kubeadm is includes_files

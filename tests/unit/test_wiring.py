@@ -22,6 +22,7 @@ from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.errors import ConfigError
+from etcd_dr.wiring.health import make_health_monitor
 from etcd_dr.wiring.members import connect_etcd, make_scratch
 from etcd_dr.wiring.stores import layout_of, open_store
 from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder, make_encoder, snapshot_limits
@@ -214,4 +215,4 @@ def test_health_hints_are_for_kubeadm_if_only_the_etcd_section_says_so(is_kubead
     """The Helm chart's `kubeadm: true` sets `etcd.kubeadm`, and configures no node access."""
     target = Target(etcd=EtcdSection(endpoints=("http://10.0.0.1:2379",), kubeadm=is_kubeadm))
 
-    assert target.hint_platform == platform
+    assert make_health_monitor(target, fake_context(), cluster="prod").platform == platform

@@ -1,7 +1,4 @@
-"""Resolves the connection settings and the network routes of etcd members.
-
-A platform that can discover them implements `MemberRouter` in `adapters/<platform>/member_routes.py`.
-"""
+"""Resolves the connection settings and the network routes of etcd members."""
 
 from __future__ import annotations
 
@@ -9,9 +6,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from etcd_dr.adapters.connections import Endpoint, TunneledEtcd, parse_endpoint
-from etcd_dr.config.connections import EtcdSection
+from etcd_dr.config.connections import EtcdInPods, EtcdSection
 from etcd_dr.domain.cluster import Member
-from etcd_dr.domain.platforms import PlatformInterface
 
 ListMembers = Callable[[str], Sequence[Member]]
 """Returns the member list that an endpoint reports, or an empty list if the endpoint does not respond."""
@@ -46,20 +42,17 @@ class MemberRoutes:
         """Raise ConfigError or MemberNotAsked if the settings refer to a cluster by a name that cannot be found."""
 
 
-class MemberRouter(PlatformInterface):
-    """Finds the routes to the members on one platform."""
-
-    implemented_in = "adapters.{platform}.member_routes"
-
-    def find_routes(self, section: EtcdSection) -> MemberRoutes:
-        """Return the routes. Every connection calls this method, so discovered routes must be cached."""
-        return MemberRoutes(section)
-
-
 def member_routes(section: EtcdSection) -> MemberRoutes:
     """Return the routes to the members. The first call for a cluster may wait for the platform's API."""
-    router = MemberRouter.for_platform(section.discovery_platform)
-    return router.find_routes(section)
+    if isinstance(section, EtcdInPods):
+        from etcd_dr.adapters.pods import member_routes as pods  # loads the kubernetes library
+
+        return pods.get_shared_members(section)
+    if section.needs_kubeadm_discovery:
+        from etcd_dr.adapters.kubeadm import member_routes as kubeadm
+
+        return kubeadm.get_shared_members(section)
+    return MemberRoutes(section)
 
 
 def resolve_etcd_settings(section: EtcdSection) -> EtcdSection:

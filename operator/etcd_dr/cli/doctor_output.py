@@ -2,31 +2,11 @@
 
 from __future__ import annotations
 
-from etcd_dr.cli.output import Cell, Table, table
-from etcd_dr.documents.common import FindingDocument
-from etcd_dr.documents.doctor import DoctorDocument, HostNodeDocument
+from etcd_dr.cli.output import Cell
 from etcd_dr.domain.health.control_plane import HostsObservation
-from etcd_dr.domain.health.doctor import DoctorReport
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.text import format_size
 from etcd_dr.errors import Failure
-
-
-class DoctorOutput(PlatformInterface):
-    """The output of `doctor` that depends on the platform. By default, the nodes were inspected through a shell."""
-
-    implemented_in = "cli.{platform}.doctor"
-
-    def node_table(self, report: DoctorReport) -> Table:
-        observation = report.observation_as(HostsObservation)
-        headings = ("NODE", "HOST", "ETCD", "MEMBER", "ETCD VERSION", "DB", "DATA")
-        return table(headings, [_host_row(observation, node) for node in observation.nodes], unknown="-")
-
-    def document(self, report: DoctorReport) -> DoctorDocument:
-        observation = report.observation_as(HostsObservation)
-        nodes = [HostNodeDocument.of(node, observation.member_of(node)) for node in observation.nodes]
-        return DoctorDocument.of(report, nodes, map(FindingDocument.of, report.findings))
 
 
 def access_problem(failure: Failure | None, *, is_reachable: bool) -> str | None:
@@ -35,7 +15,7 @@ def access_problem(failure: Failure | None, *, is_reachable: bool) -> str | None
     return None if is_reachable else "DOWN"
 
 
-def _host_row(observation: HostsObservation, node: NodeReport) -> tuple[Cell, ...]:
+def host_row(observation: HostsObservation, node: NodeReport) -> tuple[Cell, ...]:
     member = observation.member_of(node)
     etcd = node.etcd
     data = node.data

@@ -42,6 +42,7 @@ from etcd_dr.domain.readiness.kit import (
 from etcd_dr.domain.snapshots.keys import needed_keys
 from etcd_dr.errors import Cancelled, EtcdDrError
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.wiring.platforms import platform_wiring
 from etcd_dr.wiring.recovery import kit_ports
 from etcd_dr.wiring.toolset import make_encoder
 from etcd_dr.workflows.readiness.kit import check_files, check_kit, create_kit
@@ -149,7 +150,7 @@ def _collect_kit_facts(access: ClusterAccess) -> KitFacts:
         is_encrypted=manifest.is_encrypted if manifest else target.encryption.enabled,
         files=tuple(KitFile(key, str(path)) for key, path in list_kit_prerequisites(target)),
         server_version=manifest.source.etcd_version if manifest else None,
-        platform=manifest.source.platform if manifest else target.platform,
+        platform=manifest.source.platform if manifest else platform_wiring(target.platform).snapshot_api,
         snapshot_id=manifest.id if manifest else None,
         topology=manifest.topology if manifest else (),
         nodes=tuple(f"{node.name} ({node.address or node.name})" for node in control_plane.nodes)

@@ -19,11 +19,11 @@ from pathlib import Path
 from typing import Any
 
 from etcd_dr.cli.hint_completion import HintCompleter
+from etcd_dr.cli.platforms import platform_cli
 from etcd_dr.config.store_location import location_of
 from etcd_dr.config.stores.bucket import BucketSection
 from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.config.target import Target
-from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.signatures import Signer
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 
@@ -53,27 +53,6 @@ class OperatorLocation:
 
     def path_for_reader(self, path: Path) -> Path:
         return _PLACEHOLDER_DIRECTORY / path.name if self.deployment else path
-
-
-class PlatformCommandOptions(PlatformInterface):
-    """The global options with which the reader of a hint reaches a cluster, keyed as in `GlobalOptions`.
-
-    A platform that has its own options implements this class in its `operator_hints` module.
-    """
-
-    implemented_in = "cli.{platform}.operator_hints"
-
-    def cluster_options(self, target: Target, location: OperatorLocation) -> dict[str, Any]:
-        """Return the options that select the members and the nodes from any machine, if the platform has any."""
-        return {}
-
-    def credential_options(self, location: OperatorLocation) -> dict[str, Any]:
-        """Return the options that the reader needs even with the operator's configuration."""
-        return {}
-
-    def can_run_in_pod(self, command: str) -> bool:
-        """Return whether the credentials of the operator's pod are sufficient for one of the operator's commands."""
-        return True
 
 
 class OperatorHints:
@@ -117,9 +96,7 @@ class OperatorHints:
         is_in_pod = bool(self._location.deployment)
         if not is_in_pod:
             place = "in a root shell on the operator's machine"
-        elif options.keys() & PlatformCommandOptions.for_platform(target.access_platform).cluster_options(
-            target, self._location
-        ):
+        elif options.keys() & platform_cli(target.platform).cluster_options(target, self._location):
             place = "on a machine that can reach the cluster"
         else:
             place = "in a root shell on a control-plane node"
@@ -142,7 +119,7 @@ class OperatorHints:
             return HintCompleter(_reader_options(target, location)).complete_command(command)
         if not location.deployment:
             return HintCompleter({"config": location.config_file, "cluster": cluster}).complete_command(command)
-        can_run_in_pod = PlatformCommandOptions.for_platform(target.access_platform).can_run_in_pod(command)
+        can_run_in_pod = platform_cli(target.platform).can_run_in_pod(command)
         if not can_run_in_pod or _RESCUE_OPTION.search(command) or not self._is_pod_reachable(cluster):
             return HintCompleter(_writer_options(command, target, location)).complete_command(command)
         namespace, _, name = location.deployment.partition("/")
@@ -165,7 +142,7 @@ def _reader_options(target: Target, location: OperatorLocation, *, needs_setting
                 *(Signer.parse(line).key for line in target.trust.signers),
                 *map(location.path_for_reader, target.trust.signers_files),
             ]
-    options |= PlatformCommandOptions.for_platform(target.access_platform).credential_options(location)
+    options |= platform_cli(target.platform).credential_options(location)
     if target.encryption.enabled:
         identities = list(map(location.path_for_reader, target.encryption.identity_files))
         options["identity"] = identities or [_PLACEHOLDER_DIRECTORY / "etcd-dr.key"]
@@ -173,14 +150,14 @@ def _reader_options(target: Target, location: OperatorLocation, *, needs_setting
 
 
 def _needs_configuration(target: Target, location: OperatorLocation) -> bool:
-    node_options = PlatformCommandOptions.for_platform(target.control_platform).cluster_options(target, location)
+    node_options = platform_cli(target.platform).cluster_options(target, location)
     has_node_settings = target.control_plane is not None and not node_options
     has_login = target.etcd is not None and target.etcd.username is not None
     return bool(target.copies) or target.external_backups is not None or has_node_settings or has_login
 
 
 def _member_options(target: Target, location: OperatorLocation) -> dict[str, Any]:
-    if options := PlatformCommandOptions.for_platform(target.access_platform).cluster_options(target, location):
+    if options := platform_cli(target.platform).cluster_options(target, location):
         return options
     etcd = target.etcd
     if etcd is None or etcd.kubeadm or location.deployment:

@@ -34,7 +34,8 @@ from etcd_dr.domain.status import ClusterOverview, report_without_members
 from etcd_dr.errors import Cancelled, EtcdDrError, Failure, MemberUnreachable, NodeError
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.health import make_health_monitor, node_access
-from etcd_dr.wiring.members import check_members, connect_etcd, member_timeout_seconds, member_wiring
+from etcd_dr.wiring.members import check_members, connect_etcd, member_timeout_seconds
+from etcd_dr.wiring.platforms import platform_wiring
 from etcd_dr.wiring.recovery import find_differences
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.archive import Archive
@@ -146,7 +147,7 @@ def _check_webhooks(target: Target, context: Context, monitor: HealthMonitor, fa
     expects = facts.newest.expects if facts.newest is not None else None
     relaxed = read_relaxed_webhooks(
         connector,
-        member_wiring(target).readable_endpoints(check.observation, connector),
+        platform_wiring(target.platform).readable_endpoints(check.observation, connector),
         is_kubernetes=bool(expects and expects.is_kubernetes),
         deadline=member_timeout_seconds(target, target.health, "timeout"),
     )

@@ -74,10 +74,9 @@ class EtcdSection(Section):
         return self.insecure_skip_tls_verify and not is_plain
 
     @property
-    def discovery_platform(self) -> str:
-        """The platform that supplies the omitted settings, or an empty string if the settings are used as they are."""
-        is_complete = self.endpoints and self.cacert and self.cert
-        return "static-pod" if self.kubeadm and not is_complete else ""
+    def needs_kubeadm_discovery(self) -> bool:
+        """Whether omitted settings must be read from kubeadm's files on this node."""
+        return self.kubeadm and not (self.endpoints and self.cacert and self.cert)
 
 
 def _check_endpoint(endpoint: str) -> None:
@@ -280,10 +279,6 @@ class EtcdInPods(EtcdSection):
     """Connection settings for etcd in a StatefulSet. Omitted settings are read from the StatefulSet on first use."""
 
     pods: PodsSection = Field(exclude=True)
-
-    @property
-    def discovery_platform(self) -> str:
-        return "pods"
 
 
 class ControlPlaneSection(Section):

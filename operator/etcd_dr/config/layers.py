@@ -248,7 +248,7 @@ def _with_pods(target: Target, pods: Layer, options: SpecifiedOptions) -> Target
         control_plane is not None and (configured is None or configured.statefulset != settings["statefulset"])
     ):
         deployment = (
-            f"the StatefulSet {configured.statefulset}" if configured is not None else f"the platform {target.runs_on}"
+            f"the StatefulSet {configured.statefulset}" if configured is not None else f"the platform {target.platform}"
         )
         raise error_type(
             f"cannot use the StatefulSet {settings['statefulset']}: cluster {target.name} is already configured with "
@@ -590,7 +590,7 @@ def _with_ssh(target: Target, options: SpecifiedOptions) -> Target:
     control_plane = target.control_plane
     if target.talos is not None or (control_plane is not None and control_plane.platform in ("local", "pods")):
         raise UsageError(
-            f"the platform {target.runs_on} does not use ssh",
+            f"the platform {target.platform} does not use ssh",
             next_step="Remove --ssh-node, --ssh-user and --ssh-option.",
         )
 

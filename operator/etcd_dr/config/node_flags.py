@@ -43,7 +43,7 @@ def with_new_nodes(target: Target, new_nodes: Sequence[NodeSection]) -> Target:
         return target
     if target.server is not None or (section is not None and section.platform in ("local", "pods")):
         raise UsageError(
-            f"new machines cannot be added on the platform {target.runs_on}", next_step="Remove --new-node."
+            f"new machines cannot be added on the platform {target.platform}", next_step="Remove --new-node."
         )
     if section is None:
         return target.replace(new_nodes=tuple(new_nodes))

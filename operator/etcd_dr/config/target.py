@@ -36,6 +36,7 @@ from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.domain.layout import DEFAULT_CLUSTER_NAME
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, NodeSetup
 from etcd_dr.domain.nodes.distributions import DistributionServer, server_from_path, server_from_unit
+from etcd_dr.domain.platforms import PlatformName
 from etcd_dr.errors import ConfigError, StoreMisconfigured, UsageError
 from etcd_dr.hints import ShellCommand, hint
 
@@ -208,44 +209,15 @@ class Target:
         return next((server for path in paths if path and (server := server_from_path(str(path)))), None)
 
     @property
-    def runs_on(self) -> str:
-        """The platform that runs etcd (see `domain/platforms.py`), or an empty string if it is unknown."""
-        if self.talos is not None:
-            return "talos"
-        if self.server is not None and self.server.distribution.token:
-            return self.server.distribution.program
-        return self.control_plane.platform if self.control_plane is not None else ""
-
-    @property
-    def access_platform(self) -> str:
-        """The platform through which members and nodes are inspected, or an empty string without node access."""
+    def platform(self) -> PlatformName:
+        """The platform through which etcd-dr reaches the nodes, or an empty string if it has no access to them."""
         if self.talos is not None:
             return "talos"
         return self.control_plane.platform if self.control_plane is not None else ""
-
-    @property
-    def control_platform(self) -> str:
-        """The platform through which a recovery controls the nodes, or an empty string without node access.
-
-        It differs from `access_platform` only if both `control_plane` and `talos` are configured.
-        """
-        return self.control_plane.platform if self.control_plane is not None else self.access_platform
-
-    @property
-    def observed_platform(self) -> str:
-        """The platform that health checks query. They read a StatefulSet whenever `control_plane.pods` is set."""
-        has_statefulset = self.control_plane is not None and self.control_plane.pods is not None
-        return "pods" if has_statefulset else self.access_platform
-
-    @property
-    def hint_platform(self) -> str:
-        """The platform for advice, which `etcd.kubeadm` implies even without node access, as in the Helm chart."""
-        is_kubeadm = self.etcd is not None and self.etcd.kubeadm
-        return self.runs_on or ("static-pod" if is_kubeadm else "")
 
     @property
     def has_node_access(self) -> bool:
-        return bool(self.access_platform)
+        return bool(self.platform)
 
     @property
     def request_timeout(self) -> timedelta:
@@ -284,11 +256,6 @@ class Target:
                 "--config FILE",
             ),
         )
-
-    @property
-    def platform(self) -> str:
-        """The API through which snapshots are taken, as recorded in manifests."""
-        return "etcd" if self.talos is None else "talos"
 
     def require_talos(self) -> TalosSection:
         return _require(

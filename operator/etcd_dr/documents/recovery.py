@@ -32,7 +32,6 @@ from etcd_dr.domain.recovery.data_loss.losses import Loss
 from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, RecoveryLock, RecoveryState
 from etcd_dr.domain.recovery.execution.status import RecoveryStatus, StepStatus
 from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
-from etcd_dr.domain.recovery.planning.platform import PlanningRules
 from etcd_dr.domain.recovery.reporting.report import RecoveryReport
 from etcd_dr.domain.workloads.availability import WorkloadAvailability
 from etcd_dr.domain.workloads.impact import WorkloadImpact
@@ -150,7 +149,7 @@ class AssessmentDocument(JsonDocument):
         return cls(
             cluster=assessment.cluster,
             assessed_at=assessment.assessed_at,
-            platform=assessment.platform,
+            platform=assessment.platform.name,
             cluster_id=assessment.cluster_id,
             standing=assessment.quorum,
             reason=assessment.reason,
@@ -163,8 +162,7 @@ class AssessmentDocument(JsonDocument):
             members=[AssessedMemberDocument.of(member) for member in assessment.members],
             urgent=assessment.urgent_actions,
             owners=[
-                OwningControllerDocument.of(owner)
-                for owner in PlanningRules.for_platform(assessment.platform).find_owners(assessment)
+                OwningControllerDocument.of(owner) for owner in assessment.platform.inspection.find_owners(assessment)
             ],
             histories=[DataHistoryDocument.of(history) for history in list_histories(assessment)],
             candidates=[CandidateDocument.of(candidate) for candidate in candidates],

@@ -42,9 +42,10 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.ports.operator import Leadership, Term
 from etcd_dr.wiring.copies import open_archives
-from etcd_dr.wiring.health import can_inspect_unattended, make_health_monitor
+from etcd_dr.wiring.health import make_health_monitor
 from etcd_dr.wiring.maintenance import maintenance_ports
 from etcd_dr.wiring.members import connect_etcd, key_counter, mass_deletion_thresholds
+from etcd_dr.wiring.platforms import platform_wiring
 from etcd_dr.wiring.stores import layout_of, open_store, remember_store_directory, with_external_backups
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.wiring.upgrades import inspect_member_nodes
@@ -215,7 +216,7 @@ def make_controllers(
             etcd = connect_etcd(target.require_etcd(), context)
 
         read_nodes = None
-        if can_inspect_unattended(target):
+        if platform_wiring(target.platform).can_inspect_unattended(target):
             read_nodes = partial(inspect_member_nodes, target, context, deadline=_NODE_TIMEOUT_SECONDS)
 
         scope = ClusterScope(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from etcd_dr.domain.health.explanations import OUTAGE_CODES
-from etcd_dr.domain.nodes.advice import load_advice
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.errors import ForeignCluster
 from etcd_dr.hints import hint
 from etcd_dr.operator.status import ClusterState
@@ -19,7 +19,7 @@ def is_pod_reachable(state: ClusterState, mode: LeadershipMode) -> bool:
     """
     if mode is LeadershipMode.SURVIVAL:
         return False
-    if load_advice(state.terms.platform).runs_inside_kubernetes:
+    if get_platform(state.terms.platform).advice.runs_inside_kubernetes:
         return True  # Kubernetes does not depend on an etcd that it runs.
     recovery = state.recovery.value
     is_recovering = recovery is not None and not recovery.state.is_over

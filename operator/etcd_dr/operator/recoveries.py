@@ -72,8 +72,8 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import SchedulingBlocker
 from etcd_dr.wiring.copies import open_or_defer, with_copies
 from etcd_dr.wiring.nodes import open_control_plane
+from etcd_dr.wiring.platforms import platform_wiring
 from etcd_dr.wiring.recovery import recoveries_dir
-from etcd_dr.wiring.recovery_platform import RecoveryWiring
 from etcd_dr.wiring.recovery_session import ConfiguredRecoverySession
 from etcd_dr.wiring.stores import layout_of, open_target_store
 from etcd_dr.workflows.archive import Archive
@@ -563,7 +563,7 @@ def make_recovery_controller(parts: RequestDependencies, targets: Mapping[str, T
     """
     sessions: dict[str, RecoverySessionFactory] = {}
     for name, target in targets.items():
-        check_permissions = RecoveryWiring.for_platform(target.control_platform).operator_permission_check(target)
+        check_permissions = platform_wiring(target.platform).operator_permission_check(target)
         if check_permissions is None:
             continue
         if target.state_dir is None:

@@ -50,6 +50,7 @@ from etcd_dr.operator.stores import StoreScope
 from etcd_dr.ports.context import raise_if_cancelled
 from etcd_dr.ports.object_store import StoreGuarantees
 from etcd_dr.ports.operator import LeadershipMode, Term
+from etcd_dr.wiring.platforms import platform_wiring
 from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, SnapshotHooks
 from etcd_dr.workflows.snapshots.drill import DrillOutcome
 from etcd_dr.workflows.snapshots.slots import BusySlot, ClaimedSlot, SlotArbiter
@@ -335,7 +336,7 @@ class SnapshotRunner:
             endpoint=scope.target.snapshot.endpoint,
             labels={**scope.target.labels, **origin.labels},
             fencing=term.fencing,
-            platform=scope.target.platform,
+            platform=platform_wiring(scope.target.platform).snapshot_api,
         )
         # The manifest must not confirm a change log that is still waiting for a store that has failed.
         confirms_log = store in (scope.main, scope.segment_store)

@@ -46,8 +46,8 @@ from etcd_dr.domain.text import join_host_port
 from etcd_dr.errors import ConfigError, EtcdError, Failure, MemberUnreachable, NodeError
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.members import connect_etcd
-from etcd_dr.wiring.nodes import NodeWiring, open_nodes
-from etcd_dr.wiring.platforms import detect_setup
+from etcd_dr.wiring.nodes import open_nodes
+from etcd_dr.wiring.platforms import detect_setup, shell_wiring
 from etcd_dr.workflows.nodes.discover import NodeDiscoveryResult
 
 WithEndpoints = Callable[[Sequence[str]], Target]
@@ -99,7 +99,7 @@ class ClusterDetector:
         node = self.inspect(DiscoveredNode("local", "localhost", is_local=True))
         if node.is_uncertain:
             self.uncertain_local_node = replace(node, name="this host")
-        if node.setup is None or not NodeWiring.for_platform(node.setup.platform).can_be_this_host():
+        if node.setup is None or not shell_wiring(node.setup.platform).can_be_this_host():
             return None
         launch = node.setup.launch
         address = next(iter(routable_hosts((*launch.client_urls, *launch.peer_urls))), node.address)
@@ -293,7 +293,7 @@ class ClusterDetector:
                 next_step="Use --ssh-node ADDRESS to select nodes with the same etcd deployment type.",
             )
         section = ControlPlaneSection(platform=setup.platform, nodes=tuple(map(_section_of, nodes)), ssh=self._ssh)
-        return NodeWiring.for_platform(setup.platform).with_detected_settings(section, setups)
+        return shell_wiring(setup.platform).with_detected_settings(section, setups)
 
     def _start_session(self, node: DiscoveredNode) -> NodeSession:
         return NodeSession.start(self._shell(node), deadline=_NODE_SECONDS)

@@ -9,43 +9,18 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.config.target import Target
-from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane
-from etcd_dr.ports.etcd import AdminConnector
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer, WorkloadApi
-from etcd_dr.wiring.members import connect_etcd
+from etcd_dr.wiring.platforms import platform_wiring
 from etcd_dr.wiring.recovery import recoveries_dir, recovery_journal
-from etcd_dr.wiring.toolset import ConfiguredToolset, snapshot_limits
+from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.store_writes import with_more_stores
 
 if TYPE_CHECKING:
-    from etcd_dr.workflows.recovery.steps.execution import PlatformAccess, RecoveryLimits, RecoveryPorts
-
-
-class ExecutionWiring(PlatformInterface):
-    """Builds the ports that depend on the platform. A platform can override it in its `execution` module."""
-
-    implemented_in = "wiring.{platform}.execution"
-
-    def connect_etcd(self, target: Target, context: Context) -> AdminConnector | None:
-        return connect_etcd(target.require_etcd(), context)
-
-    def access(self, target: Target, context: Context) -> PlatformAccess:
-        from etcd_dr.workflows.recovery.steps.execution import PlatformAccess
-
-        return PlatformAccess()
-
-    def limits(self, target: Target) -> RecoveryLimits:
-        from etcd_dr.workflows.recovery.steps.execution import RecoveryLimits
-
-        return RecoveryLimits(snapshot=snapshot_limits(target))
-
-
-def execution_wiring(target: Target) -> ExecutionWiring:
-    return ExecutionWiring.for_platform(target.control_platform)
+    from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
 
 
 def _without_lost_endpoints(target: Target) -> Target:
@@ -79,8 +54,8 @@ def recovery_ports(
     # Unlike a scheduled snapshot, a recovery waits for a slow stream for as long as it makes progress.
     unlimited = {"total_timeout": timedelta(seconds=UNLIMITED_SECONDS)}
     target = target.replace(snapshot=target.snapshot.model_copy(update=unlimited))
-    platform = execution_wiring(target)
-    etcd = platform.connect_etcd(target, context)
+    platform = platform_wiring(target.platform)
+    etcd = platform.connect_admin(target, context)
 
     def api_server(access: ApiAccess) -> ApiServer:
         # The kubernetes library takes a second to load, and is not needed until etcd is running again.
@@ -109,11 +84,11 @@ def recovery_ports(
         ),
         workspaces=LocalWorkDirectories(recoveries_dir(state_dir, cluster)),
         control_plane=control_plane,
-        access=platform.access(target, context),
+        access=platform.step_access(target, context),
         kubernetes=api_server,
         workloads=workload_api,
         has_store=archive is not None,
         no_store_writes=no_store_writes,
-        limits=platform.limits(target),
+        limits=platform.recovery_limits(target),
         unselected_stores=unselected_stores,
     )

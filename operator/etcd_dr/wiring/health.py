@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from contextlib import AbstractContextManager, closing
+from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING
 
 from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.config.connections import NodeSection
 from etcd_dr.config.target import Target
-from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import (
     ConfigError,
@@ -29,96 +28,35 @@ from etcd_dr.wiring.members import (
     member_timeout_seconds,
     raise_if_undiscovered,
 )
-from etcd_dr.wiring.nodes import open_control_plane, open_nodes
+from etcd_dr.wiring.nodes import open_nodes
+from etcd_dr.wiring.platforms import advice_platform, platform_wiring
 
 if TYPE_CHECKING:
-    from etcd_dr.domain.health.control_plane import ControlPlaneObservation, HostsObservation
+    from etcd_dr.domain.health.control_plane import HostsObservation
     from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
     from etcd_dr.domain.nodes.report import NodeAccess
     from etcd_dr.domain.snapshots.snapshot import Snapshot
     from etcd_dr.ports.keys import KeyClient
-    from etcd_dr.workflows.health.check_health import HealthMonitor, PlatformObserver
+    from etcd_dr.workflows.health.check_health import HealthMonitor
     from etcd_dr.workflows.nodes.examine import EtcdCheckOptions
 
 _HEALTH_CHECK_SHARE = 0.8
 """The share of the `doctor` timeout that the health check may use. A late result would be discarded."""
 
 
-class HealthWiring(PlatformInterface):
-    """Connects health checks and `doctor` to a platform. By default, the nodes are inspected through a shell."""
-
-    implemented_in = "wiring.{platform}.health"
-
-    doctor_timeout: ClassVar[timedelta] = timedelta(seconds=5)
-    """The default timeout for inspecting one node."""
-
-    def make_observer(self, target: Target, context: Context) -> PlatformObserver | None:
-        """Return the reader of the platform's own state, or None if a health check queries only etcd."""
-        return None
-
-    def check_node_access(self, target: Target, context: Context) -> tuple[NodeAccess, ...]:
-        """Access each node as a recovery would."""
-        from etcd_dr.workflows.nodes.access import check_node_access
-
-        if target.control_plane is None:
-            return ()
-        with closing(open_control_plane(target, context)) as control_plane:
-            return check_node_access(control_plane)
-
-    def check_permissions(self, target: Target, context: Context) -> tuple[NodeAccess, ...]:
-        """Check the access to the nodes as far as that is possible without creating anything."""
-        return self.check_node_access(target, context)
-
-    def can_inspect_unattended(self, target: Target) -> bool:
-        """Return whether routine checks may inspect the nodes."""
-        return target.has_node_access
-
-    def inspect_nodes(
-        self,
-        target: Target,
-        context: Context,
-        *,
-        nodes: Sequence[str],
-        deadline: float,
-        snapshot_facts: SnapshotFacts | None,
-    ) -> ControlPlaneObservation:
-        """Check etcd's health, and inspect the given nodes, or all nodes if `nodes` is empty."""
-        return inspect_hosts(target, context, nodes=nodes, deadline=deadline, snapshot_facts=snapshot_facts)
-
-    def inspect_unreachable_members(
-        self,
-        target: Target,
-        context: Context,
-        *,
-        endpoints: Collection[str],
-        names: Collection[str | None],
-        deadline: float,
-    ) -> ControlPlaneObservation:
-        """Inspect the nodes that host the unreachable members.
-
-        Nodes are matched to members by address or name. If no node matches, all nodes are inspected.
-        """
-        from etcd_dr.workflows.nodes.examine import select_unreachable_nodes
-
-        nodes = select_unreachable_nodes(target.require_control_plane().nodes, endpoints=endpoints, names=names)
-        return inspect_hosts(replace(target, etcd=None), context, nodes=nodes, deadline=deadline, snapshot_facts=None)
-
-
-def can_inspect_unattended(target: Target) -> bool:
-    return HealthWiring.for_platform(target.observed_platform).can_inspect_unattended(target)
-
-
 def make_health_monitor(target: Target, context: Context, *, cluster: str) -> HealthMonitor:
     from etcd_dr.workflows.health.check_health import HealthMonitor
 
     has_only_backups = target.external_backups is not None and not target.has_members
+    # The Helm chart's `kubeadm: true` sets `etcd.kubeadm`, and configures no node access.
+    implied_platform = "static-pod" if target.etcd is not None and target.etcd.kubeadm else ""
     return HealthMonitor(
         cluster=cluster,
         observer=EmptyClusterObserver(context.clock) if has_only_backups else cluster_observer(target, context),
         events=context.events,
         thresholds=Thresholds().with_overrides(target.health.thresholds),
-        platform=target.hint_platform,
-        platform_observer=HealthWiring.for_platform(target.observed_platform).make_observer(target, context),
+        platform=advice_platform(target) or implied_platform,
+        platform_observer=platform_wiring(target.platform).make_observer(target, context),
         has_data_of=partial(_has_snapshot_data, target, context),
     )
 
@@ -141,7 +79,7 @@ def node_access(target: Target, context: Context, *, starts_pods: bool = False) 
     """
     from etcd_dr.domain.nodes.report import NodeAccess
 
-    wiring = HealthWiring.for_platform(target.control_platform)
+    wiring = platform_wiring(target.platform)
     try:
         return wiring.check_node_access(target, context) if starts_pods else wiring.check_permissions(target, context)
     except (ConfigError, EtcdError, KubernetesError) as error:

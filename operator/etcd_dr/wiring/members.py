@@ -18,7 +18,6 @@ from etcd_dr.config.fields import Section
 from etcd_dr.config.target import Target
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.members.observation import Observation
-from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.errors import (
     ConfigError,
     EtcdError,
@@ -28,6 +27,7 @@ from etcd_dr.errors import (
 from etcd_dr.ports.context import Clock, Context
 from etcd_dr.ports.etcd import EtcdConnector, MemberProbe
 from etcd_dr.ports.files import ScratchSpace
+from etcd_dr.wiring.platforms import platform_wiring
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
@@ -46,31 +46,6 @@ class MemberAccess:
     connector: EtcdConnector
 
 
-class MemberWiring(PlatformInterface):
-    """Connects to the members through etcd's API. A platform with its own API overrides it in its `members` module."""
-
-    implemented_in = "wiring.{platform}.members"
-
-    def connect(self, target: Target, context: Context, *, for_snapshots: bool) -> EtcdConnector:
-        return connect_etcd(target.require_etcd(), context)
-
-    def make_probe(self, target: Target, context: Context) -> MemberProbe:
-        from etcd_dr.adapters.member_probe import HttpMemberProbe
-
-        return HttpMemberProbe(target.require_etcd(), clock=context.clock)
-
-    def open_access(self, target: Target, context: Context) -> MemberAccess:
-        return MemberAccess(self.make_probe(target, context), connect_members(target, context))
-
-    def readable_endpoints(self, observation: Observation, etcd: EtcdConnector) -> Sequence[str]:
-        """Return the endpoints of etcd's API that may serve reads, according to a health check."""
-        return [observed.endpoint for observed in observation.endpoints if observed.quorum_read.is_known]
-
-
-def member_wiring(target: Target) -> MemberWiring:
-    return MemberWiring.for_platform(target.access_platform)
-
-
 def connect_etcd(section: EtcdSection, context: Context) -> GrpcEtcdConnector:
     from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 
@@ -83,7 +58,7 @@ def connect_members(target: Target, context: Context, *, for_snapshots: bool = F
     `for_snapshots` allows taking snapshots even if the platform denies access to the member's status. The health check
     still reports the missing permission.
     """
-    return member_wiring(target).connect(target, context, for_snapshots=for_snapshots)
+    return platform_wiring(target.platform).connect_members(target, context, for_snapshots=for_snapshots)
 
 
 def check_members(target: Target, context: Context) -> None:
@@ -117,7 +92,7 @@ def cluster_observer(
 ) -> ClusterObserver:
     from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 
-    access = access or member_wiring(target).open_access(target, context)
+    access = access or platform_wiring(target.platform).member_access(target, context)
     options = ObserveOptions(
         deadline_seconds=member_timeout_seconds(target, target.health, "timeout"),
         connects_slowly=_is_forwarded(target),

@@ -19,9 +19,9 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ConfigError
 from etcd_dr.ports.encryption_at_rest import EncryptionKey
 from etcd_dr.ports.files import JournalStore
-from etcd_dr.wiring.backups import backup_wiring
 from etcd_dr.wiring.health import node_access
 from etcd_dr.wiring.nodes import open_control_plane
+from etcd_dr.wiring.platforms import platform_wiring
 from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_member_host
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.readiness.settings import readiness_settings, schedule_interval
@@ -75,7 +75,7 @@ def find_differences(snapshot: Snapshot, target: Target, archive: Archive) -> tu
         environment = replace(
             restore_environment(snapshot, target, archive),
             control_plane=control_plane,
-            platform_comparison=backup_wiring(target).api_files_comparison(target, archive.context),
+            platform_comparison=platform_wiring(target.platform).api_files_comparison(target, archive.context),
         )
         return compare_environment(snapshot, environment)
 

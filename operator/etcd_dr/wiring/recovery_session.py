@@ -16,8 +16,8 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.wiring.execution import recovery_ports
 from etcd_dr.wiring.members import cluster_observer, connect_members, raise_if_undiscovered
+from etcd_dr.wiring.platforms import platform_wiring
 from etcd_dr.wiring.recovery import journal_sources, recovery_journal, restore_environment
-from etcd_dr.wiring.recovery_platform import RecoveryWiring
 from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder, make_scan_request, snapshot_limits
 from etcd_dr.workflows.external_backups.scan import BackupScanRequest
 from etcd_dr.workflows.nodes.compare import RestoreEnvironment
@@ -68,9 +68,7 @@ class ConfiguredRecoverySession(RecoverySession):
         ports = replace(
             ports, compare_members=partial(self._compare, ports), replay_members=partial(self._replay, ports)
         )
-        return RecoveryWiring.for_platform(target.control_platform).assess_ports(
-            self, ports, cache=self._platform_cache
-        )
+        return platform_wiring(target.platform).assess_ports(self, ports, cache=self._platform_cache)
 
     def ports(
         self,
@@ -100,7 +98,7 @@ class ConfiguredRecoverySession(RecoverySession):
 
     @property
     def platform_checks(self) -> PlatformChecks:
-        return RecoveryWiring.for_platform(self.target.control_platform).checks(self.target, self.context)
+        return platform_wiring(self.target.platform).checks(self.target, self.context)
 
     def restore_environment(self, snapshot: Snapshot) -> RestoreEnvironment:
         return restore_environment(snapshot, self.target, self.archive)
@@ -109,7 +107,7 @@ class ConfiguredRecoverySession(RecoverySession):
         return make_scan_request(self.target, taken_by=self.author, newest=newest, at_once=1)
 
     def target_for_plan(self, plan: Plan) -> Target:
-        return RecoveryWiring.for_platform(plan.platform).target_for_plan(self, plan)
+        return platform_wiring(plan.platform).target_for_plan(self, plan)
 
     def _compare(
         self, ports: AssessPorts, inputs: AssessmentInput, members: Sequence[MemberAssessment]

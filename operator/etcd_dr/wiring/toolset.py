@@ -25,14 +25,8 @@ from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.etcd import EtcdAdmin, EtcdConnector, EtcdLogin, EtcdMember, MemberProbe
 from etcd_dr.ports.files import FileSink, ScratchDirectories, ScratchSpace
 from etcd_dr.ports.object_store import ObjectStore
-from etcd_dr.wiring.backups import backup_wiring
-from etcd_dr.wiring.members import (
-    connect_etcd,
-    connect_members,
-    make_scratch,
-    member_timeout_seconds,
-    member_wiring,
-)
+from etcd_dr.wiring.members import connect_etcd, connect_members, make_scratch, member_timeout_seconds
+from etcd_dr.wiring.platforms import platform_wiring
 from etcd_dr.wiring.snapshot_files import make_files_request
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.dependencies import ensure_configured
@@ -116,7 +110,7 @@ class ConfiguredToolset:
 
     @cached_property
     def member_probe(self) -> MemberProbe:
-        return member_wiring(self._target).make_probe(self._target, self.context)
+        return platform_wiring(self._target.platform).make_probe(self._target, self.context)
 
     @cached_property
     def etcd(self) -> EtcdConnector | None:
@@ -129,7 +123,7 @@ class ConfiguredToolset:
     def open_key_client(self) -> AbstractContextManager[KeyClient]:
         """Return a client that connects on first use. Raises ConfigError if the etcd API is not configured."""
         target = self._target
-        section = backup_wiring(target).require_etcd_api(target)
+        section = platform_wiring(target.platform).require_etcd_api(target)
         timeout_seconds = member_timeout_seconds(target, section, "request_timeout")
         return connect_etcd(section, self.context).open_key_client(self.context, timeout_seconds=timeout_seconds)
 
@@ -261,7 +255,7 @@ def snapshot_limits(target: Target) -> SnapshotLimits:
         hash_max_bytes=section.hash_max_bytes,
         names_in_clear=section.plaintext_names,
     )
-    return backup_wiring(target).adjust_limits(target, limits)
+    return platform_wiring(target.platform).adjust_limits(target, limits)
 
 
 def etcd_programs(target: Target, environ: Mapping[str, str] = os.environ) -> EtcdPrograms:

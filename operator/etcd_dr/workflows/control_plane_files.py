@@ -22,7 +22,7 @@ from etcd_dr.config.cluster import ControlPlaneFilesSection
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.keys import fingerprint_node_files
-from etcd_dr.domain.platforms import NODE_FILES_PLATFORM
+from etcd_dr.domain.platforms import KUBEADM
 from etcd_dr.domain.snapshots.control_plane_files import (
     ControlPlaneFile,
     ControlPlaneFileLimits,
@@ -33,7 +33,6 @@ from etcd_dr.domain.snapshots.control_plane_files import (
     unpack,
 )
 from etcd_dr.domain.snapshots.manifest import ControlPlaneFilesFacts, MissingControlPlaneFile
-from etcd_dr.domain.snapshots.platform import BackupRules
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.errors import (
@@ -236,7 +235,7 @@ def find_missing_control_plane_files(
 
 
 def _is_service_override(path: str) -> bool:
-    return BackupRules.for_platform(NODE_FILES_PLATFORM).is_service_override(path)
+    return KUBEADM.backups.is_service_override(path)
 
 
 def file_exists(node: Node, path: str, *, limit_bytes: int, deadline: float) -> bool:
@@ -317,7 +316,7 @@ def _choose_for_node(
 
 def _raise_if_only_identity_is_stored(node: Node, files: Sequence[ControlPlaneFile], *, deadline: float) -> None:
     """Raise UsageError if replacing a node's CA would leave it with certificates that the CA did not issue."""
-    certificate = BackupRules.for_platform(NODE_FILES_PLATFORM).api_server_certificate(files)
+    certificate = KUBEADM.backups.api_server_certificate(files)
     if certificate is None:
         return
     is_stored = find_control_plane_file(files, node=node.name, path=certificate) is not None

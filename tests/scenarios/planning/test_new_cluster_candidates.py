@@ -9,7 +9,7 @@ import pytest
 from builders.planning import ALL_MEMBERS, PlanningHarness
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.kubeadm.planning import KubeadmNewCluster
+from etcd_dr.domain.kubeadm.planning import StaticPodPlanning
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import DataComparison, MemberVerdict, RevisionRegression
@@ -190,6 +190,6 @@ def test_snapshot_version_is_accepted_if_the_restore_rolls_the_nodes_back_to_it(
     planning.save_snapshot(etcd_version="3.4.30")
     situation = observe_situation(planning, PlanOptions(match_snapshot_version=True))
 
-    compatibility = KubeadmNewCluster().check_snapshot_version(situation, situation.snapshots[0])
+    compatibility = StaticPodPlanning().check_snapshot_version(situation, situation.snapshots[0])
 
     assert compatibility == VersionCompatibility(EtcdVersion.parse("3.4.30"))

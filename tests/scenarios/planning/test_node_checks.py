@@ -16,9 +16,10 @@ from etcd_dr.domain.kubeadm.node_fixes import with_node_fixes
 from etcd_dr.domain.kubeadm.steps import MoveDuplicateManifests, RenewCertificates, StartStoppedKubelet
 from etcd_dr.domain.nodes.environment import ENCRYPTION_KEYS_MISSING, EnvironmentDifference
 from etcd_dr.domain.nodes.report import NodeReport, PodManifest, UnitState
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.checks import blockers
-from etcd_dr.domain.recovery.checks.platform import CheckRules, needs_by_node
+from etcd_dr.domain.recovery.checks.platform import needs_by_node
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.errors import UsageError
@@ -81,7 +82,7 @@ def spoiled_node(*fixes: type[steps.NodeFix]) -> NodeReport:
 def test_exactly_these_findings_of_doctor_block_a_restore(restore: Plan) -> None:
     blocking = {code for code, example in HOST_EXAMPLES.items() if code in blocking_codes(restore, example)}
 
-    checked = CheckRules.for_platform("static-pod").checked_findings
+    checked = get_platform("static-pod").checks.checked_findings
     assert HOST_EXAMPLES.keys() >= checked
     assert checked - blocking == {"host.runtime", "pod.unreadable", "cert.foreign"}  # See the next test.
     assert blocking <= checked

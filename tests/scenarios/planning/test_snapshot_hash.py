@@ -9,6 +9,7 @@ import pytest
 
 from builders.planning import ALL_MEMBERS, PlanningHarness
 from etcd_dr.domain.members.observation import ProbeResult
+from etcd_dr.domain.platforms import TALOS
 from etcd_dr.domain.recovery.assessment import MemberVerdict
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.planning.planner import build_plan
@@ -44,7 +45,7 @@ def test_is_used_only_if_it_was_compared_with_the_cluster(planning: PlanningHarn
 def test_is_not_used_on_talos(planning: PlanningHarness) -> None:
     planning.save_snapshot(state="consistent")
     planning.stop(*ALL_MEMBERS)
-    situation = with_assessment(observe_with_hash(planning), platform="talos")
+    situation = with_assessment(observe_with_hash(planning), platform=TALOS)
 
     assert plan_method(situation, RecoveryMethod.START).snapshot_hash is None
 

@@ -11,6 +11,7 @@ from builders.planning import DATA_DIRECTORY
 from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.platforms import TALOS
 from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberVerdict, NodeInspection, QuorumStatus
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.inspection.assessor import assess
@@ -60,7 +61,7 @@ def talos_situation(*reports: NodeReport, has_snapshot: bool = True) -> Recovery
         NodeInspection(f"10.0.0.{number}", "talos", ProbeResult(report))
         for number, report in enumerate(reports, start=1)
     )
-    assessment = assess(AssessmentInput("prod", "talos", NOW, Observation(NOW, ()), inspections, catalog))
+    assessment = assess(AssessmentInput("prod", TALOS, NOW, Observation(NOW, ()), inspections, catalog))
     return RecoverySituation(assessment, catalog)
 
 

@@ -13,6 +13,7 @@ from builders.restore_output import (
     run_restore,
 )
 from etcd_dr.domain.members.observation import Observation, ProbeResult
+from etcd_dr.domain.platforms import TALOS
 from etcd_dr.domain.recovery.assessment import Assessment, AssessmentInput
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, RecoveryMethod
 from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult
@@ -31,7 +32,7 @@ from unit.domain.talos.talos_nodes import CATALOG, HAS_DATA, assess_nodes, faile
     ],
 )
 def test_output_on_talos(planning: PlanningHarness, assessment: Assessment, method: RecoveryMethod) -> None:
-    gathered = AssessmentInput("prod", "talos", START_TIME, Observation(START_TIME, ()), (), ProbeResult(CATALOG))
+    gathered = AssessmentInput("prod", TALOS, START_TIME, Observation(START_TIME, ()), (), ProbeResult(CATALOG))
     author = PlanAuthor("me@here", "0", planning.context)
     result = PlanningResult(AssessmentResult(assessment, gathered), author, DEFAULT_OPTIONS, None)
 

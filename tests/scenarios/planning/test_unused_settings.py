@@ -20,10 +20,11 @@ from etcd_dr.domain.kubeadm.steps import AwaitApiServer
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.api_server_setup import ApiServerSetup
 from etcd_dr.domain.nodes.report import NodeReport, PathStatus
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.checks import blockers
 from etcd_dr.domain.recovery.checks.needs import STEP_NEEDS
-from etcd_dr.domain.recovery.checks.platform import CheckRules, needs_by_node
+from etcd_dr.domain.recovery.checks.platform import needs_by_node
 from etcd_dr.domain.recovery.plan import Plan
 from fakes.host_observations import (
     NOW,
@@ -211,7 +212,7 @@ def test_missing_file_of_the_api_server_blocks_only_steps_that_need_it(
     tls_restore: Plan, step: type[steps.PlanStep], severity: Severity
 ) -> None:
     report = node(3, files=(PathStatus("/missing"),), paths_by_flag={"audit-policy-file": "/missing"})
-    needs = CheckRules.for_platform("static-pod").needs_by_type[step]
+    needs = get_platform("static-pod").checks.needs_by_type[step]
 
     [finding] = blockers.check_findings(tls_restore, report, needs, evaluate(observe_hosts(report)), now=NOW)
 
@@ -258,7 +259,7 @@ def test_etcd_servers_block_only_if_they_cannot_lead_to_a_member(
     )
     manifests = ProbeResult((api_server(url),))
     report = cp3({"listen_client_urls": f"https://{listener}:2379"}, api_server=setup, manifests=manifests)
-    needs = CheckRules.for_platform("static-pod").needs_by_type[AwaitApiServer]
+    needs = get_platform("static-pod").checks.needs_by_type[AwaitApiServer]
 
     checks = blockers.check_findings(tls_restore, report, needs, evaluate(observe_hosts(report, members=())), now=NOW)
 

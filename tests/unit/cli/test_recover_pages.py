@@ -31,13 +31,13 @@ from etcd_dr.cli.recovery.result_pages import (
     status_page,
 )
 from etcd_dr.documents.recovery import AssessmentDocument, RecoveryStatusDocument
+from etcd_dr.domain.platforms import TALOS, get_platform
 from etcd_dr.domain.recovery.assessment import QuorumStatus, RevisionRegression
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS, Loss, describe_loss
 from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.domain.recovery.execution.status import RecoveryStatus
 from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
-from etcd_dr.domain.recovery.inspection.platform import AssessmentRules
 from etcd_dr.domain.recovery.options import RecoveryPlanOptions
 from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.errors import PlanStale
@@ -146,12 +146,12 @@ def test_assessment_reports_a_recovery_in_progress(recovered: RecoveryHarness) -
 
 
 def test_derived_cluster_id_on_talos_has_its_own_label(recovered: RecoveryHarness) -> None:
-    assessment = replace(recovered.assessment(), platform="talos", cluster_id=0xABC)
+    assessment = replace(recovered.assessment(), platform=TALOS, cluster_id=0xABC)
 
     output = render(assessment_page(assessment, None, verbose=True))
 
-    assert f"{AssessmentRules.for_platform(assessment.platform).cluster_id_label} abc" in output
-    assert AssessmentRules.for_platform("systemd").cluster_id_label not in output
+    assert f"{assessment.platform.inspection.cluster_id_label} abc" in output
+    assert get_platform("systemd").inspection.cluster_id_label not in output
 
 
 def test_node_that_is_not_a_member_is_not_shown_as_a_learner(recovered: RecoveryHarness) -> None:

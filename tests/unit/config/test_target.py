@@ -19,7 +19,7 @@ from etcd_dr.config.load import parse_config
 from etcd_dr.config.model import Config
 from etcd_dr.config.target import Target
 from etcd_dr.errors import ConfigError, EtcdDrError, UsageError
-from etcd_dr.wiring.execution import execution_wiring
+from etcd_dr.wiring.platforms import advice_platform, platform_wiring
 from etcd_dr.workflows.recovery.steps.execution import RecoveryLimits
 from etcd_dr.workflows.talos.limits import TALOS_LIMITS
 
@@ -393,7 +393,7 @@ def test_configured_timeouts_extend_but_never_shorten_recovery_deadlines() -> No
 
     def limits(cluster: str) -> RecoveryLimits:
         target = resolve(ONE_CLUSTER.replace(ETCD, cluster))
-        return replace(execution_wiring(target).limits(target), snapshot=TALOS_LIMITS.snapshot)
+        return replace(platform_wiring(target.platform).recovery_limits(target), snapshot=TALOS_LIMITS.snapshot)
 
     deadlines = {"call_deadline": 40, "change_deadline": 120, "reboot_deadline": 3600, "stall_deadline": 180}
     assert limits(slow) == replace(TALOS_LIMITS, **deadlines)
@@ -566,5 +566,5 @@ def test_detects_the_distribution_from_the_settings(cluster: str, platform: str)
     """Hints use the distribution to suggest its own commands."""
     target = resolve(ONE_CLUSTER.replace(ETCD, cluster))
 
-    assert target.runs_on == platform
+    assert advice_platform(target) == platform
     assert (target.server is not None) == (platform in ("k3s", "rke2"))

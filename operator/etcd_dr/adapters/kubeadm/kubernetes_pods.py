@@ -32,7 +32,7 @@ from etcd_dr.adapters.nodes.api_server_setup import read_api_server_setup
 from etcd_dr.adapters.nodes.certificate_files import decode_embedded, parse_certificates
 from etcd_dr.adapters.nodes.inspection import CLIENT_FLAGS, NodeProbe
 from etcd_dr.adapters.nodes.leftover_search import BACKUP_LOCATIONS
-from etcd_dr.adapters.nodes.node import FencingService, FencingShellNode
+from etcd_dr.adapters.nodes.node import FencingService
 from etcd_dr.adapters.nodes.shell import NodeSession
 from etcd_dr.config.connections import StaticPodSection
 from etcd_dr.domain.kubeadm.certificates import CERTIFICATES_DIRECTORY, KUBECONFIGS
@@ -197,7 +197,7 @@ class KubernetesService(FencingService):
         self.kubelet = self.pods.kubelet
 
 
-class KubernetesNode(FencingShellNode[KubernetesService], ShellKubeadmNode[KubernetesService], KubeadmNode):
+class KubernetesNode(ShellKubeadmNode[KubernetesService], KubeadmNode):
     """A machine that runs etcd, the static pods of Kubernetes, or both."""
 
     backup_locations = BACKUP_LOCATIONS

@@ -22,7 +22,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from etcd_dr.adapters.kubeadm.node_mounts import locate_node_path, node_files_root
-from etcd_dr.adapters.member_routing import ListMembers, MemberRouter, MemberRoutes
+from etcd_dr.adapters.member_routing import ListMembers, MemberRoutes
 from etcd_dr.concurrency import run_all, start_task
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.cluster import Member
@@ -51,16 +51,8 @@ class _NodeSettings:
     key: str = f"{DEFAULT_CERTIFICATES_DIRECTORY}/etcd/healthcheck-client.key"
 
 
-class KubeadmRouter(MemberRouter):
-    def find_routes(self, section: EtcdSection) -> MemberRoutes:
-        return _cached_members(section)
-
-
-IMPLEMENTATION = KubeadmRouter()
-
-
 @cache
-def _cached_members(configured: EtcdSection) -> KubeadmMembers:
+def get_shared_members(configured: EtcdSection) -> KubeadmMembers:
     """Return the members for these settings. All callers in this process share them."""
     address_file = Path(tempfile.gettempdir()) / f"etcd-dr-members-{os.geteuid()}"
     return KubeadmMembers(configured, manifests=Path(MANIFESTS_DIRECTORY), address_file=address_file)

@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from etcd_dr.adapters.kubeadm.file_archive import pack_files, unpack_files
 from etcd_dr.adapters.nodes.inspection import parse_version_output
-from etcd_dr.adapters.nodes.node import ServiceT, ShellNode
+from etcd_dr.adapters.nodes.node import FencingServiceT, FencingShellNode
 from etcd_dr.adapters.nodes.scripts import EXIT_CONFLICT, EXIT_NOT_FOUND
 from etcd_dr.adapters.nodes.shell import NodeSession
 from etcd_dr.domain.kubeadm.reprovision_files import KUBEADM_MANIFESTS
@@ -151,7 +151,7 @@ rm -rf -- "$work"
 """
 
 
-class ShellKubeadmNode(ShellNode[ServiceT]):
+class ShellKubeadmNode(FencingShellNode[FencingServiceT]):
     """A node that kubeadm can set up."""
 
     def read_files(self, paths: Collection[str], *, deadline: float) -> Mapping[str, MachineFile]:

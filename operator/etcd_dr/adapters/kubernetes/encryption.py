@@ -35,10 +35,10 @@ from cryptography.hazmat.primitives.padding import PKCS7
 
 from etcd_dr.adapters.local_files import read_user_file
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.nodes.encryption import derive_encryption_config
 from etcd_dr.domain.nodes.kms import DataKeys, KmsProvider, KmsValue
 from etcd_dr.domain.objects.compression import COMPRESSED_PREFIX
 from etcd_dr.domain.objects.stored import StoredObject, read_object
+from etcd_dr.domain.platforms import TALOS
 from etcd_dr.domain.snapshots.key_files import ENCRYPTED_PREFIXES, key_entries, kms_providers
 from etcd_dr.domain.yaml_loader import LimitedLoader, exceeded_limit, load_documents
 from etcd_dr.errors import ConfigError, DecryptionFailed, EtcdDrError
@@ -240,7 +240,7 @@ def parse_encryption_config(body: bytes, *, subject: str) -> tuple[ProviderKey, 
     """
     document = _parse_document(body, subject)
     if not isinstance(document, dict) or not isinstance(document.get("resources"), list):
-        document = derive_encryption_config(body, subject)
+        document = TALOS.backups.derive_encryption_config(body, subject)  # A file can come without a cluster.
     if document is None:
         raise _invalid_config_error(subject, "invalid EncryptionConfiguration: the resources list is missing")
     return tuple(

@@ -141,7 +141,7 @@ class FencingService(EtcdService):
 
 
 ServiceT = TypeVar("ServiceT", bound=EtcdService)
-_FencingServiceT = TypeVar("_FencingServiceT", bound=FencingService)
+FencingServiceT = TypeVar("FencingServiceT", bound=FencingService)
 
 
 class ShellNode(Generic[ServiceT]):
@@ -316,7 +316,7 @@ class ShellNode(Generic[ServiceT]):
         self._shell.close()
 
 
-class FencingShellNode(ShellNode[_FencingServiceT], FencingNode, CheckableNode, SearchableNode):
+class FencingShellNode(ShellNode[FencingServiceT], FencingNode, CheckableNode, SearchableNode):
     """A machine whose service can stop and restart etcd's clients."""
 
     backup_locations: ClassVar[Sequence[str]] = ()

@@ -24,7 +24,7 @@ from functools import cache, cached_property
 
 from etcd_dr.adapters.connections import Endpoint, parse_endpoint
 from etcd_dr.adapters.etcd_settings import EtcdConfigFile, EtcdSettings
-from etcd_dr.adapters.member_routing import ListMembers, MemberRouter, MemberRoutes
+from etcd_dr.adapters.member_routing import ListMembers, MemberRoutes
 from etcd_dr.adapters.pods.port_forward import PortForward
 from etcd_dr.adapters.pods.secrets import CredentialFinder
 from etcd_dr.adapters.pods.statefulset import StatefulSetApi, open_statefulset
@@ -41,14 +41,6 @@ _DIRECT_PROBE_SECONDS = 1.0
 _FORWARD_DIAL_TIMEOUT = timedelta(seconds=8)  # three handshakes: API server, kubelet and etcd
 _MAX_LISTED_STATEFULSETS = 20
 _cache_lock = threading.Lock()
-
-
-class StatefulSetRouter(MemberRouter):
-    def find_routes(self, section: EtcdSection) -> MemberRoutes:
-        return get_shared_members(section) if isinstance(section, EtcdInPods) else super().find_routes(section)
-
-
-IMPLEMENTATION = StatefulSetRouter()
 
 
 def get_shared_members(configured: EtcdInPods) -> StatefulSetMembers:

@@ -14,7 +14,7 @@ from etcd_dr.domain.recovery.execution.journal import JournalProgress
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import SchedulingBlocker
-from etcd_dr.wiring.pods.recovery import statefulset_name
+from etcd_dr.wiring.pods.platform import statefulset_name
 from etcd_dr.workflows.pods.checks import BLOCKING_EXPLANATION
 from etcd_dr.workflows.recovery.session import RecoverySession
 

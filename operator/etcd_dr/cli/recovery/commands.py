@@ -20,6 +20,7 @@ from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, confirm, pass_invocation
 from etcd_dr.cli.output import OutputFormat, Page, PageElement, Screen, draw, hint_block
 from etcd_dr.cli.parameters import PATH, collect_options, yes_option
+from etcd_dr.cli.platforms import platform_cli
 from etcd_dr.cli.process import whoami
 from etcd_dr.cli.recovery.outcome import print_outcome, print_past_recovery, user_kubeconfig, with_workloads
 from etcd_dr.cli.recovery.pages import (
@@ -41,7 +42,6 @@ from etcd_dr.cli.recovery.parameters import (
     verbose_option,
 )
 from etcd_dr.cli.recovery.planned_nodes import find_unfinished_plan, hints_for_remaining_nodes
-from etcd_dr.cli.recovery.platform import RecoveryCli
 from etcd_dr.cli.recovery.progress import show_progress
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.restore import open_dialog
@@ -419,7 +419,7 @@ def resume(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
         if invocation.stdin.isatty():
             if not options.yes and invocation.output is OutputFormat.TABLE:
                 _confirm_resume(invocation, RecoveryPosition(recovery_plan, prior_progress))
-            ports = RecoveryCli.for_platform(recovery_plan.platform).confirm_changed_identities(
+            ports = platform_cli(recovery_plan.platform).confirm_changed_identities(
                 prompter, recovery_plan, ports, done=prior_progress.done
             )
         with (
@@ -524,7 +524,7 @@ def _describe_abort(position: RecoveryPosition, session: RecoverySession, ports:
     if foreign_nodes := find_nodes_with_foreign_data(position, ports):
         description = describe_foreign_data(foreign_nodes, position)
         return f"aborting recovery {position.plan.recovery_id} loses nothing. {description}"
-    platform = RecoveryCli.for_platform(position.plan.platform)
+    platform = platform_cli(position.plan.platform)
     return platform.describe_abort(position, is_serving=partial(_may_be_serving, session))
 
 

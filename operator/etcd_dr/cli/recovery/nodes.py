@@ -10,15 +10,14 @@ from etcd_dr.adapters.nodes.this_host import is_container, is_own_address
 from etcd_dr.cli.detection import combine_errors, detect_for_recovery, managed_cluster_error
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen, draw
+from etcd_dr.cli.platforms import platform_cli
 from etcd_dr.cli.recovery.api_servers import discover_api_servers, separate_api_servers
-from etcd_dr.cli.recovery.platform import RecoveryCli
 from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
 from etcd_dr.cli.wait_notices import WaitNotices
 from etcd_dr.config.target import Target
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, MemberListEntry, hosts_of, is_pod_hostname, routable_hosts
 from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, DistributionServer
-from etcd_dr.domain.platforms import PLATFORM_PACKAGES
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.file_coverage import FileCoverage, has_etcd_service
 from etcd_dr.domain.snapshots.manifest import Manifest
@@ -60,11 +59,9 @@ def find_nodes(
         except StoreError:
             if is_required:
                 raise
-    for platform in PLATFORM_PACKAGES:
-        if (
-            recognized := RecoveryCli.for_platform(platform).find_nodes(invocation, target, archive, context, manifest)
-        ) is not None:
-            return recognized, None
+    # Only Talos can be recognized without a shell.
+    if (talos := platform_cli("talos").find_nodes(invocation, target, archive, context, manifest)) is not None:
+        return talos, None
     if manifest is not None:
         _raise_if_not_over_ssh(manifest)
 

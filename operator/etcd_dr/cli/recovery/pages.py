@@ -44,9 +44,7 @@ from etcd_dr.domain.recovery.checks.blockers import check_environment
 from etcd_dr.domain.recovery.data_loss.histories import describe_histories
 from etcd_dr.domain.recovery.data_loss.losses import Loss, describe_loss
 from etcd_dr.domain.recovery.execution.journal import RecoveryLock
-from etcd_dr.domain.recovery.inspection.platform import AssessmentRules
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.planning.platform import PlanningRules
 from etcd_dr.domain.recovery.steps import ManualStep, NodeFix, PlanStep, ReplaceFiles, RestoreControlPlaneFiles
 from etcd_dr.domain.text import (
     escape_unprintable,
@@ -139,7 +137,7 @@ def quorum_lines(
         yield as_sentence(assessment.reason)
     elif not assessment.has_quorum:
         yield f"note: {assessment.reason}"
-    if unpaused := pause_hints(PlanningRules.for_platform(assessment.platform).find_owners(assessment)):
+    if unpaused := pause_hints(assessment.platform.inspection.find_owners(assessment)):
         yield bullet_list("Pause these controllers before you start a recovery:", unpaused, style="doubtful")
     if lock is not None:
         problem = (
@@ -222,9 +220,7 @@ def members_page(assessment: Assessment, *, verbose: bool = True) -> Page:
         return
     details = []
     if assessment.cluster_id is not None:
-        details.append(
-            f"{AssessmentRules.for_platform(assessment.platform).cluster_id_label} {format_etcd_id(assessment.cluster_id)}"
-        )
+        details.append(f"{assessment.platform.inspection.cluster_id_label} {format_etcd_id(assessment.cluster_id)}")
     if assessment.etcd_version:
         details.append(f"etcd {assessment.etcd_version}")
     if assessment.highest_observed_revision:  # This is 0 if only the Talos API was queried, which reports no revision.

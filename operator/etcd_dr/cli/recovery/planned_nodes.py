@@ -13,7 +13,7 @@ from dataclasses import replace
 from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen, draw, table
-from etcd_dr.cli.recovery.platform import RecoveryCli
+from etcd_dr.cli.platforms import platform_cli
 from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import Cancelled, EtcdDrError
@@ -52,7 +52,7 @@ def complete_report_command(invocation: Invocation, plan: Plan, command: str) ->
 def _remaining_nodes(invocation: Invocation, plan: Plan | None) -> dict[str, object]:
     if plan is None or not plan.new_machines:
         return {}
-    return RecoveryCli.for_platform(plan.platform).options_for_remaining_nodes(invocation, plan)
+    return platform_cli(plan.platform).options_for_remaining_nodes(invocation, plan)
 
 
 def find_unfinished_plan(
@@ -84,7 +84,7 @@ def find_unfinished_plan(
             source.require_trusted(plan.recovery_id, [0])  # Discovery also uses the addresses of the plan's members.
     if not (plan.new_machines or plan.api_servers):
         return plan
-    specified = RecoveryCli.for_platform(session.target.access_platform).specified_addresses(session.target)
+    specified = platform_cli(session.target.platform).specified_addresses(session.target)
     addresses = [plan.addresses.get(name, name) for name in plan.new_machines]
     if not session.target.has_node_access:  # The plan then also provides the addresses of the old machines.
         addresses += [address for address in plan.addresses.values() if "@" in address and address not in addresses]
@@ -121,7 +121,7 @@ def _confirm_addresses(invocation: Invocation, session: RecoverySession, plan: P
             "the cluster's private keys."
         )
 
-    flags = RecoveryCli.for_platform(plan.platform).format_node_flags(addresses)
+    flags = platform_cli(plan.platform).format_node_flags(addresses)
     confirm_stored_addresses(
         invocation,
         session.context.cancellation,

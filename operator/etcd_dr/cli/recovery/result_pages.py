@@ -30,6 +30,7 @@ from etcd_dr.cli.recovery.pages import (
     warning_blocks,
 )
 from etcd_dr.domain.clock_skew import format_time_ago
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.checks.version_advice import VERSION_DIFFERS
 from etcd_dr.domain.recovery.data_loss.losses import describe_loss
@@ -37,7 +38,6 @@ from etcd_dr.domain.recovery.execution.journal import RecoveryState, StepFacts, 
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.execution.status import RecoveryStatus
 from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
-from etcd_dr.domain.recovery.reporting.platform import ReportingRules
 from etcd_dr.domain.recovery.reporting.report import RecoveryReport, format_actual_loss
 from etcd_dr.domain.retention.policy import SAFETY_SNAPSHOT_PROTECTION
 from etcd_dr.domain.text import (
@@ -77,7 +77,7 @@ def outcome_page(
     yield warning_blocks(map(paste.complete, outcome.warnings), style="doubtful")
     yield local_copies_page(copies, verbose=verbose)
     if is_finished:
-        first_tasks = ReportingRules.for_platform(outcome.plan.platform).urgent_tasks(report.kubernetes)
+        first_tasks = get_platform(outcome.plan.platform).reporting.urgent_tasks(report.kubernetes)
         if first_tasks:
             yield bullet_list("To finish the recovery:", [*map(paste.complete, first_tasks)])
         other_tasks = [paste.complete(task) for task in report.afterwards if task not in first_tasks]
@@ -140,7 +140,7 @@ def _state_rows(outcome: RecoveryOutcome) -> Iterator[tuple[str, Cell]]:
         yield "etcd", _describe_etcd(report.verification)
     if report.kubernetes:
         yield from (("Kubernetes", hint_cell(text)) for text in _describe_kubernetes_check(report.kubernetes))
-    elif label := ReportingRules.for_platform(outcome.plan.platform).untested_kubernetes_label:
+    elif label := get_platform(outcome.plan.platform).reporting.untested_kubernetes_label:
         yield "Kubernetes", hint_cell(label)
     if report.availability is not None:
         yield from _workload_rows(report.availability, is_complete=False)

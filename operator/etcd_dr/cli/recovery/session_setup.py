@@ -16,11 +16,11 @@ from etcd_dr.cli.foreign_backups import describe_foreign_backups
 from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen
+from etcd_dr.cli.platforms import platform_cli
 from etcd_dr.cli.process import cancel_on_signals, home_directory, whoami
 from etcd_dr.cli.progress import create_progress
 from etcd_dr.cli.recovery.backup_source import open_backup_source
 from etcd_dr.cli.recovery.planned_nodes import complete_report_command
-from etcd_dr.cli.recovery.platform import RecoveryCli
 from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
 from etcd_dr.config.target import Target
 from etcd_dr.domain.recovery.plan import Plan
@@ -41,7 +41,7 @@ from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.wiring.api_servers import with_api_servers
 from etcd_dr.wiring.copies import open_archives, with_copies
 from etcd_dr.wiring.nodes import open_control_plane
-from etcd_dr.wiring.recovery_platform import RecoveryWiring
+from etcd_dr.wiring.platforms import platform_wiring
 from etcd_dr.wiring.recovery_session import ConfiguredRecoverySession
 from etcd_dr.wiring.stores import layout_of
 from etcd_dr.workflows.archive import Archive
@@ -141,12 +141,12 @@ def open_session(
             session = stack.enter_context(open_backup_source(invocation, session, argument=backup, plan=plan))
         target, archive = session.target, session.stores
         if plan is not None and plan.new_machines:
-            target = RecoveryCli.for_platform(plan.platform).with_planned_nodes(invocation, session, plan)
+            target = platform_cli(plan.platform).with_planned_nodes(invocation, session, plan)
             lost = plan.lost_nodes
 
         node_error = None
         if nodes is not NodeSearch.NONE:
-            target = RecoveryWiring.for_platform(target.control_platform).connect(
+            target = platform_wiring(target.platform).connect_for_recovery(
                 target, archive, context, warn=invocation.warn
             )
         if _should_discover_nodes(invocation, target, nodes):

@@ -15,6 +15,7 @@ from itertools import groupby
 from pathlib import Path
 
 from etcd_dr.cli.output import PageElement, draw, hint_block
+from etcd_dr.cli.platforms import platform_cli
 from etcd_dr.cli.recovery.pages import (
     as_sentence,
     assessment_page,
@@ -31,17 +32,16 @@ from etcd_dr.cli.recovery.pages import (
     warning_blocks,
     without_node_errors,
 )
-from etcd_dr.cli.recovery.platform import RecoveryCli
 from etcd_dr.cli.recovery.progress import show_progress
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.snapshots.parameters import RestorePointOptions
 from etcd_dr.cli.snapshots.selection import parse_choice
 from etcd_dr.cli.wait_notices import WaitNotices
 from etcd_dr.domain.findings import Finding
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, UserDeclaration
 from etcd_dr.domain.recovery.candidate import ROUTINE_REASONS, Ambiguity, Candidate, RestoreAlternative
 from etcd_dr.domain.recovery.checks.blockers import ignorable_checks
-from etcd_dr.domain.recovery.checks.platform import CheckRules
 from etcd_dr.domain.recovery.checks.version_advice import MATCH_VERSION_FLAG, describe_difference, describe_rollback
 from etcd_dr.domain.recovery.checks.version_comparison import VersionComparison
 from etcd_dr.domain.recovery.plan import Plan
@@ -239,13 +239,13 @@ class TerminalDialog:
 
     def show_warnings(self, plan: Plan, warnings: Sequence[Finding]) -> None:
         # The assessment and the plan have shown everything except the results of checking the nodes.
-        codes = ignorable_checks() | CheckRules.for_platform(plan.platform).warning_checks
+        codes = ignorable_checks() | get_platform(plan.platform).checks.warning_checks
         codes -= {difference.code for difference in plan.surroundings}
         texts = [hint(warning.headline, warning.next_step) for warning in warnings if warning.code in codes]
         self._draw(warning_blocks(texts, style="doubtful"))
 
     def confirm_plan(self, plan: Plan) -> None:
-        platform = RecoveryCli.for_platform(plan.platform)
+        platform = platform_cli(plan.platform)
         if self._request.yes:
             platform.raise_if_unconfirmed(plan, self._session.target)
             return

@@ -43,7 +43,7 @@ from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import Busy, SnapshotVerificationFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring.backups import backup_wiring
+from etcd_dr.wiring.platforms import platform_wiring
 from etcd_dr.wiring.recovery import find_differences
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.changes.read import read_change_log
@@ -115,7 +115,7 @@ def run_drill(
             restore_point=drill_point,
             record=should_record and not access.archive.is_temporary,
             has_other_stores=bool(target.unselected_stores),
-            node_files=backup_wiring(target).read_api_files(target, access.context),
+            node_files=platform_wiring(target.platform).read_api_files(target, access.context),
         )
         differences = find_differences(outcome.snapshot, target, access.archive)
     record = outcome.record

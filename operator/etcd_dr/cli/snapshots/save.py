@@ -59,8 +59,7 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring.backups import backup_wiring
-from etcd_dr.wiring.snapshot_files import with_default_files
+from etcd_dr.wiring.platforms import platform_wiring
 from etcd_dr.wiring.stores import layout_of, open_store
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.archive import Archive
@@ -251,14 +250,14 @@ def _save_snapshot(
 ) -> _SaveResult:
     access = destination.access
     context = access.context
-    target = with_default_files(access.target, context)
+    target = platform_wiring(access.target.platform).with_default_files(access.target, context)
     request = TakeSnapshotRequest(
         reason="on-demand",
         taken_by=whoami(),
         endpoint=options.endpoint or target.snapshot.endpoint,
         labels={**target.labels, **labels},
         accept_new_cluster_id=options.accept_new_cluster_id,
-        platform=target.platform,
+        platform=platform_wiring(target.platform).snapshot_api,
     )
     ports = ConfiguredToolset(target, context, access.archive)
     outcome = take_snapshot(request, dependencies=ports)
@@ -315,7 +314,7 @@ def _save_disaster_copy(
     ports = ConfiguredToolset(target, context, access.archive)
     check_can_store(ports)
     catalog = read_catalog(access.archive)
-    with backup_wiring(target).copy_database(target, context, node=options.endpoint) as best:
+    with platform_wiring(target.platform).copy_database(target, context, node=options.endpoint) as best:
         request = ImportRequest(
             taken_by=whoami(),
             taken_at=context.clock.now(),
@@ -387,7 +386,7 @@ def _open_destination(
         section = parse_store_url(directory)
         configured = target_with_members(invocation)
         target = replace(
-            backup_wiring(configured).without_files(configured),  # A plain file cannot contain them.
+            platform_wiring(configured.platform).without_files(configured),  # A plain file cannot contain them.
             store=section,
             encryption=EncryptionSection(enabled=False),
             compression=CompressionSection(algorithm="none"),

@@ -38,7 +38,7 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.findings.member_files import describe_downgrade
 from etcd_dr.domain.health.membership import membership_advice
 from etcd_dr.domain.members import v2_keys
-from etcd_dr.domain.nodes.advice import load_advice
+from etcd_dr.domain.platforms import platform_of_source
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import ControlPlaneFilesFacts, Manifest
@@ -285,7 +285,7 @@ def _database_warnings_page(invocation: Invocation, manifest: Manifest) -> Page:
     database = manifest.database
     owner = source.member_name or source.member_id or "this snapshot"
     version = EtcdVersion.parse(source.etcd_version or "")
-    commands = load_advice(source.platform)
+    commands = platform_of_source(source.platform).advice
     for advice in membership_advice(database.misrecorded_members, owner=owner, version=version, platform=commands):
         yield f"{'note' if advice.is_informational else 'warning'}: {advice.summary}"
         yield hint_block(invocation.hints.complete(advice.next_step))

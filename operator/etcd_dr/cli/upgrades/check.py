@@ -30,12 +30,13 @@ from etcd_dr.documents.upgrades import UpgradeCheckDocument
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.upgrade_facts import SETTINGS, MemberUpgradeFacts
 from etcd_dr.domain.members.member_records import DATABASE, LOG, RAFT_SNAPSHOT
-from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.releases import parse_upgrade_target
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.upgrades.report import UpgradeReport
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
+from etcd_dr.wiring.platforms import advice_platform, platform_wiring
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.wiring.upgrades import read_directory
 from etcd_dr.workflows.external_backups.locations import BackupSource
@@ -87,7 +88,7 @@ def check(invocation: Invocation, *, to: str, from_: str | None, keep: bool, tim
       # Check only the latest snapshot
       etcd-dr upgrade check --to 3.6 --from latest
     """
-    platform = load_advice(invocation.target(queries_members=from_ is None).runs_on)
+    platform = get_platform(advice_platform(invocation.target(queries_members=from_ is None))).advice
     target_release = parse_upgrade_target(to, platform=platform)
     if from_ is not None and keep:
         raise UsageError(
@@ -118,7 +119,7 @@ def check(invocation: Invocation, *, to: str, from_: str | None, keep: bool, tim
                     report,
                     dependencies=ConfiguredToolset(opened.target, context, opened.access.archive.without_copies),
                     taken_by=whoami(),
-                    platform=opened.target.platform,
+                    platform=platform_wiring(opened.target.platform).snapshot_api,
                     labels=opened.target.labels,
                 )
                 raise_if_copying_was_cancelled(copy_between_stores(invocation, opened.access))

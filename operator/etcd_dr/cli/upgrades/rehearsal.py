@@ -20,12 +20,13 @@ from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.snapshots.drill import CHECK_RESULT_CELLS
 from etcd_dr.cli.upgrades.inspection import open_and_inspect
 from etcd_dr.documents.rehearsal import UpgradeRehearsalDocument
-from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.releases import parse_upgrade_target
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.upgrades.rehearsal import UpgradeRehearsal
 from etcd_dr.errors import SnapshotVerificationFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.members import make_scratch
+from etcd_dr.wiring.platforms import advice_platform
 from etcd_dr.wiring.rehearsal import rehearsal_ports
 from etcd_dr.wiring.upgrades import open_directory
 from etcd_dr.workflows.upgrades.rehearsal import choose_release, rehearse_cluster, rehearse_directory
@@ -63,7 +64,7 @@ def rehearse(invocation: Invocation, *, to: str, member: str | None, from_: str 
       etcd-dr upgrade test --to 3.6 --from /var/lib/etcd --timeout 30m
     """
     target = invocation.target(queries_members=from_ is None)
-    target_release = parse_upgrade_target(to, platform=load_advice(target.runs_on))
+    target_release = parse_upgrade_target(to, platform=get_platform(advice_platform(target)).advice)
     with cancel_on_signals() as cancellation, ExitStack() as stack:
         context = invocation.context(cancellation, with_events=False)
         ports = rehearsal_ports(target, context, environ=invocation.environment)

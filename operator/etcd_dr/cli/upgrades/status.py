@@ -14,11 +14,12 @@ from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.cli.upgrades.inspection import open_and_inspect
 from etcd_dr.documents.upgrades import UpgradeStatusDocument
-from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.releases import format_minor, parse_upgrade_target
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.upgrades.status import RollbackPath, RollbackPathName
 from etcd_dr.domain.upgrades.status_report import UpgradeStatusReport
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.wiring.platforms import advice_platform
 from etcd_dr.workflows.upgrades.status import find_rollback_paths, read_upgrade_status
 
 _PROBLEM_EXIT_STATUS = 1
@@ -70,7 +71,7 @@ def back(invocation: Invocation, *, to: str | None) -> int:
     """
     target = None
     if to is not None:
-        target = parse_upgrade_target(to, platform=load_advice(invocation.target().runs_on)).minor
+        target = parse_upgrade_target(to, platform=get_platform(advice_platform(invocation.target())).advice).minor
     with cancel_on_signals() as cancellation, ExitStack() as stack:
         opened = open_and_inspect(invocation, stack, invocation.context(cancellation, with_events=False))
         report = find_rollback_paths(opened.inspection, target=target, dependencies=opened.toolset)

@@ -12,7 +12,8 @@ from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
 from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, Observation, ProbeResult
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, evaluate_quorum
-from etcd_dr.domain.nodes.advice import PlatformAdvice, load_advice
+from etcd_dr.domain.nodes.advice import PlatformAdvice
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.thresholds import Thresholds
 
@@ -54,7 +55,7 @@ class ClusterCheck:
 
     @property
     def commands(self) -> PlatformAdvice:
-        return load_advice(self.platform)
+        return get_platform(self.platform).advice
 
     @property
     def now(self) -> datetime:

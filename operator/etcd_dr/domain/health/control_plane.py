@@ -12,8 +12,9 @@ from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.members.urls import url_host_port
-from etcd_dr.domain.nodes.advice import PlatformAdvice, load_advice
+from etcd_dr.domain.nodes.advice import PlatformAdvice
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.errors import Failure, MemberTimeout
 
 
@@ -105,7 +106,7 @@ class HostsObservation(ControlPlaneObservation):
 
     @property
     def commands(self) -> PlatformAdvice:
-        return load_advice(self.platform)
+        return get_platform(self.platform).advice
 
     def find_node_name(self, client_url: str, member_name: str | None) -> str | None:
         address = url_host_port(client_url)

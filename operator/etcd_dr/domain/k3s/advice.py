@@ -51,6 +51,3 @@ class K3sAdvice(PlatformAdvice):
             "and restart the server. After etcd has served requests for two minutes, remove the setting and restart "
             "the server again. Do this on one server at a time."
         )
-
-
-IMPLEMENTATION = K3sAdvice()

@@ -15,6 +15,3 @@ class K3sBackupRules(BackupRules):
             "See `etcd-dr docs restore-an-external-backup` for the full procedure. Print that page now and keep it "
             "with this kit.",
         )
-
-
-IMPLEMENTATION = K3sBackupRules()

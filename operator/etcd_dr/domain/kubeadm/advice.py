@@ -177,6 +177,3 @@ class StaticPodAdvice(KubeadmControlPlaneAdvice):
             "Then run the join command on the joining node with these additional options:",
             ShellCommand("kubeadm join ... --control-plane --certificate-key KEY"),
         )
-
-
-IMPLEMENTATION = StaticPodAdvice()

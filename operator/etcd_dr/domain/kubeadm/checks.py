@@ -118,6 +118,3 @@ class KubeadmCheckRules(CheckRules):
 
     def blank_nodes(self, plan: Plan) -> Collection[str]:
         return plan.new_machines if any(isinstance(step, CheckMachines) for step in plan.steps) else ()
-
-
-IMPLEMENTATION = KubeadmCheckRules()

@@ -31,7 +31,7 @@ _KUBERNETES_TIMEOUT_SECONDS = 300.0
 
 def has_etcd_pods(assessment: Assessment) -> bool:
     """Return whether the kubelet runs etcd too. A kubeadm control plane can also use etcd in systemd units."""
-    return assessment.platform == "static-pod"
+    return assessment.platform.name == "static-pod"
 
 
 def start_first_api_server(plan: StepList, nodes: Sequence[str]) -> None:

@@ -27,7 +27,7 @@ from etcd_dr.domain.kubeadm.steps import (
 from etcd_dr.domain.nodes.discovery import hosts_of
 from etcd_dr.domain.nodes.node_objects import MachineName
 from etcd_dr.domain.recovery.assessment import MemberAssessment
-from etcd_dr.domain.recovery.inspection.new_machines import lost_members, machine_name, pair_machines
+from etcd_dr.domain.recovery.inspection.new_machines import lost_members, machine_name
 from etcd_dr.domain.recovery.planning.step_list import StepList, step_id
 from etcd_dr.domain.recovery.stored_steps import Step
 
@@ -45,7 +45,7 @@ def check_machines(
     """Add the step that describes and checks the machines. `donor` is empty if the first machine starts the cluster."""
     if not machines:
         return
-    pairs = pair_machines(plan.assessment)
+    pairs = plan.assessment.platform.inspection.pair_machines(plan.assessment)
     plan.add(
         CheckMachines,
         machines=[

@@ -3,21 +3,11 @@
 from __future__ import annotations
 
 from etcd_dr.domain.nodes.kubernetes_paths import DEFAULT_CERTIFICATES_DIRECTORY
-from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.recovery.inspection.new_machines import NewMachineRules
 from etcd_dr.domain.snapshots.file_coverage import missing_identity_files
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.hints import hint
 
 JOIN_EFFECT = "run kubeadm join, and replicate the data from the leader"
-
-
-class KubeadmNewMachineRules(NewMachineRules):
-    def not_blank_reason(self, node: NodeReport) -> str:
-        return node.not_blank_reason if node.is_blank else "it has an etcd manifest"
-
-
-IMPLEMENTATION = KubeadmNewMachineRules()
 
 
 def new_identity_warning(files_snapshot: Snapshot, node: str) -> str:

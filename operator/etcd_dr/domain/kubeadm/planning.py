@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Set
-from typing import ClassVar
 
 from etcd_dr.domain.kubeadm.existing_cluster import plan_replacement, plan_start_or_repair
 from etcd_dr.domain.kubeadm.kubernetes_plan import has_etcd_pods
@@ -21,9 +20,8 @@ from etcd_dr.domain.recovery.candidate import (
 from etcd_dr.domain.recovery.plan import Plan, api_server_nodes
 from etcd_dr.domain.recovery.planning.api_server_coverage import has_api_server, with_api_server_coverage
 from etcd_dr.domain.recovery.planning.etcd_versions import VersionCompatibility, server_version
-from etcd_dr.domain.recovery.planning.follow_up import FollowUpRules, delete_lost_nodes_task
+from etcd_dr.domain.recovery.planning.follow_up import delete_lost_nodes_task
 from etcd_dr.domain.recovery.planning.new_cluster import NewClusterSpec, NewMembers, suggest_new_machines
-from etcd_dr.domain.recovery.planning.new_cluster_rules import NewClusterRules
 from etcd_dr.domain.recovery.planning.platform import PlanningRules
 from etcd_dr.domain.recovery.planning.situation import RecoverySituation
 from etcd_dr.domain.recovery.planning.step_list import StepList
@@ -31,7 +29,13 @@ from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 
-class KubeadmNewCluster(NewClusterRules):
+class KubeadmPlanning(PlanningRules):
+    """The rules for a control plane that kubeadm has set up, however etcd is started."""
+
+    def existing_cluster_candidates(self, situation: RecoverySituation) -> list[Candidate]:
+        candidates = super().existing_cluster_candidates(situation)
+        return [_with_join_effects(candidate, situation.assessment) for candidate in candidates]
+
     def check_snapshot_version(self, situation: RecoverySituation, snapshot: Snapshot) -> VersionCompatibility:
         compatibility = super().check_snapshot_version(situation, snapshot)
         if situation.options.match_snapshot_version and has_etcd_pods(situation.assessment):
@@ -55,38 +59,6 @@ class KubeadmNewCluster(NewClusterRules):
             return (NodeEffect(node=founder.node, effect="install the recovered data, then run kubeadm init"), *joins)
         return (*super().describe_effects(situation), *joins)
 
-
-class KubeadmFollowUp(FollowUpRules):
-    def lost_node_tasks(
-        self, assessment: Assessment, membership: NewMembers, lost: Set[str], replaced: Set[str]
-    ) -> Iterable[str]:
-        are_nodes_deleted = membership.founder is not None or bool(membership.joiners)
-        if api_server_nodes(assessment, membership.nodes) and not are_nodes_deleted:
-            kubeconfig = "/etc/kubernetes/admin.conf on one of its nodes"
-            yield delete_lost_nodes_task(sorted(lost), example_kubeconfig=kubeconfig)
-
-
-class StaticPodFollowUp(KubeadmFollowUp):
-    machine_setup_hint = (
-        "Install a container runtime, the kubelet and kubeadm on the new machine. If you keep the lost machine's Node "
-        "until then, a new machine with the same name inherits its labels and taints."
-    )
-
-    def stores_kubernetes(self, assessment: Assessment) -> bool:
-        return True
-
-    def new_machine_tasks(self, assessment: Assessment, new_machines: Collection[str]) -> Iterable[str]:
-        return ()  # Each API server uses its local member.
-
-
-class KubeadmPlanning(PlanningRules):
-    new_cluster = KubeadmNewCluster()
-    follow_up: ClassVar[FollowUpRules] = StaticPodFollowUp()
-
-    def existing_cluster_candidates(self, situation: RecoverySituation) -> list[Candidate]:
-        candidates = super().existing_cluster_candidates(situation)
-        return [_with_join_effects(candidate, situation.assessment) for candidate in candidates]
-
     def plan_new_cluster(self, plan: StepList, situation: RecoverySituation, spec: NewClusterSpec) -> None:
         plan_new_cluster(plan, spec)
 
@@ -105,11 +77,29 @@ class KubeadmPlanning(PlanningRules):
         has_api_servers = any(member.is_blank or has_api_server(member.inspection) for member in assessment.members)
         return with_api_server_coverage(plan, assessment, is_stacked=has_etcd_pods(assessment) and has_api_servers)
 
+    def lost_node_tasks(
+        self, assessment: Assessment, membership: NewMembers, lost: Set[str], replaced: Set[str]
+    ) -> Iterable[str]:
+        are_nodes_deleted = membership.founder is not None or bool(membership.joiners)
+        if api_server_nodes(assessment, membership.nodes) and not are_nodes_deleted:
+            kubeconfig = "/etc/kubernetes/admin.conf on one of its nodes"
+            yield delete_lost_nodes_task(sorted(lost), example_kubeconfig=kubeconfig)
+
+
+class StaticPodPlanning(KubeadmPlanning):
+    machine_setup_hint = (
+        "Install a container runtime, the kubelet and kubeadm on the new machine. If you keep the lost machine's Node "
+        "until then, a new machine with the same name inherits its labels and taints."
+    )
+
+    def stores_kubernetes(self, assessment: Assessment) -> bool:
+        return True
+
+    def new_machine_tasks(self, assessment: Assessment, new_machines: Collection[str]) -> Iterable[str]:
+        return ()  # Each API server uses its local member.
+
 
 def _with_join_effects(candidate: Candidate, assessment: Assessment) -> Candidate:
     joins = {m.node: NodeEffect(node=m.node, effect=JOIN_EFFECT) for m in assessment.members if m.is_blank}
     effects = tuple(joins.get(effect.node, effect) for effect in candidate.effects)
     return candidate.model_copy(update={"effects": effects})
-
-
-IMPLEMENTATION = KubeadmPlanning()

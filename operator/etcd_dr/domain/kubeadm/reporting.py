@@ -48,6 +48,3 @@ class KubeadmReporting(ReportingRules):
 
     def new_machine_tasks(self, results: StepResults) -> Iterable[str]:
         return new_machine_tasks(results.of(CheckMachines))
-
-
-IMPLEMENTATION = KubeadmReporting()

@@ -22,6 +22,3 @@ class LocalAdvice(PlatformAdvice):
 
     def change_version_hint(self, release: str, *, program: str = "") -> str:
         return f"Stop etcd, then start etcd {release}{f' ({program})' if program else ''} with the same settings."
-
-
-IMPLEMENTATION = LocalAdvice()

@@ -18,7 +18,6 @@ from urllib.parse import urlsplit
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.observation import CertificateRole
 from etcd_dr.domain.nodes.bundled_etcd import format_releases_with
-from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.hints import ShellCommand, hint
 
@@ -36,13 +35,11 @@ RENEWAL_HINTS: Mapping[str, str] = {
 }
 
 
-class PlatformAdvice(PlatformInterface):
+class PlatformAdvice:
     """The commands and hints for a platform, and the facts that hints and estimates depend on.
 
     The defaults assume that etcd runs as either a static pod or a systemd unit.
     """
-
-    implemented_in = "domain.{platform}.advice"
 
     distribution: ClassVar[str] = ""
     """The distribution that includes etcd, as a key of `RELEASES_BY_DISTRIBUTION`. Empty for standalone etcd."""
@@ -203,14 +200,10 @@ class PlatformAdvice(PlatformInterface):
         return f"{RENEWAL_HINTS[role]} See `etcd-dr docs runbooks/certificates`."
 
 
-class _UnconfiguredAdvice(PlatformAdvice):
+class UnconfiguredAdvice(PlatformAdvice):
     """The advice for a cluster with no configured nodes."""
 
     supports_doctor = False
-
-
-def load_advice(name: str) -> PlatformAdvice:
-    return PlatformAdvice.for_platform(name) if name else _UnconfiguredAdvice()
 
 
 def new_node_command(name: str = "NAME") -> ShellCommand:

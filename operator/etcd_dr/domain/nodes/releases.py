@@ -14,8 +14,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.nodes.advice import PlatformAdvice, load_advice
+from etcd_dr.domain.nodes.advice import PlatformAdvice
 from etcd_dr.domain.nodes.bundled_etcd import K3S_RELEASES, RELEASES_BY_DISTRIBUTION
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 
@@ -176,5 +177,5 @@ def _bundled_target(
         version.patch,
         release,
         managed_settings=_KUBEADM_MANAGED_SETTINGS if name == "Kubernetes" else frozenset(),
-        platform=load_advice(name.lower()) if table is K3S_RELEASES else None,
+        platform=get_platform(name.lower()).advice if table is K3S_RELEASES else None,
     )

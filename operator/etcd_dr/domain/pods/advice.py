@@ -52,6 +52,3 @@ class StatefulSetAdvice(PlatformAdvice):
             "To force a raft snapshot, add --snapshot-count=1 to the StatefulSet's pod template. After all pods run "
             "with the flag, write a few keys. Then remove the flag."
         )
-
-
-IMPLEMENTATION = StatefulSetAdvice()

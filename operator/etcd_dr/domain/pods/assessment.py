@@ -30,13 +30,15 @@ def find_statefulset(assessment: Assessment) -> StatefulSetReport | None:
     return next((report for report in reports if report is not None), None)
 
 
-def find_owners(assessment: Assessment) -> tuple[OwningController, ...]:
-    return next(filter(None, (owning_controllers(member.report) for member in assessment.members)), ())
-
-
 class PodAssessmentRules(AssessmentRules):
     inspection_timeout_seconds = 90.0  # The utility pod may need to pull an image and attach a volume.
     surviving_data_hint = choose_survivor_hint("a Released volume or a member")
+
+    def etcd_cluster_id(self, member: MemberAssessment) -> int | None:
+        return member.data_cluster_id
+
+    def detect_split_brain(self, members: Sequence[MemberAssessment]) -> str:
+        return ""  # `detect_later_bootstrap` finds a second cluster that has the same ID.
 
     def explain_missing_data(self, node: NodeReport, data: DataState) -> str:
         if statefulset_report(node) is None:
@@ -87,6 +89,9 @@ class PodAssessmentRules(AssessmentRules):
         )
         return (advice,)
 
+    def find_owners(self, assessment: Assessment) -> tuple[OwningController, ...]:
+        return next(filter(None, (owning_controllers(member.report) for member in assessment.members)), ())
+
     def format_command(self, assessment: Assessment, command: str, member: MemberAssessment) -> str:
         report = find_statefulset(assessment)
         if report is None:
@@ -98,6 +103,3 @@ class PodAssessmentRules(AssessmentRules):
 def _can_be_scheduled(member: MemberAssessment) -> bool:
     report = statefulset_report(member.report)
     return report is not None and report.statefulset is not None and not report.statefulset.is_scheduling_blocked
-
-
-IMPLEMENTATION = PodAssessmentRules()

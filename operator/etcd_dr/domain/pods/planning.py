@@ -8,30 +8,20 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from etcd_dr.domain.nodes.advice import load_advice
-from etcd_dr.domain.nodes.owners import OwningController
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.pods.assessment import find_owners
 from etcd_dr.domain.pods.reports import statefulset_report
 from etcd_dr.domain.pods.volumes import VolumeReservation
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import Candidate, MissingControlPlaneFiles, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.planning.follow_up import FollowUpRules, add_members_task
+from etcd_dr.domain.recovery.planning.follow_up import add_members_task
 from etcd_dr.domain.recovery.planning.new_cluster import NewClusterSpec
-from etcd_dr.domain.recovery.planning.platform import PlanningRules
+from etcd_dr.domain.recovery.planning.platform import ShellPlanning
 from etcd_dr.domain.recovery.planning.situation import RecoverySituation
 from etcd_dr.domain.recovery.planning.step_list import StepList
 
 
-class PodFollowUp(FollowUpRules):
-    def replacement_task(self, assessment: Assessment, lost: Sequence[str]) -> str:
-        return add_members_task(lost, load_advice(assessment.platform).rejoin_hint())
-
-
-class PodPlanning(PlanningRules):
-    follow_up = PodFollowUp()
-
+class PodPlanning(ShellPlanning):
     def revise_proposal(
         self, situation: RecoverySituation, candidates: list[Candidate], recommended: Candidate | None
     ) -> tuple[list[Candidate], Candidate | None]:
@@ -45,9 +35,6 @@ class PodPlanning(PlanningRules):
         if reserve is None:
             return candidates, recommended
         return [reserve, *candidates], reserve if reserve.is_ready else recommended
-
-    def find_owners(self, assessment: Assessment) -> tuple[OwningController, ...]:
-        return find_owners(assessment)
 
     def plan_new_cluster(self, plan: StepList, situation: RecoverySituation, spec: NewClusterSpec) -> None:
         late_nodes = frozenset(member.node for member in plan.assessment.members if _lacks_volume(member.report))
@@ -71,10 +58,10 @@ class PodPlanning(PlanningRules):
             plan = plan.model_copy(update={"afterwards": (*volumes.follow_up_tasks(), *plan.afterwards)})
         return super().finish_plan(plan, situation)
 
+    def replacement_task(self, assessment: Assessment, lost: Sequence[str]) -> str:
+        return add_members_task(lost, assessment.platform.advice.rejoin_hint())
+
 
 def _lacks_volume(report: NodeReport | None) -> bool:
     """Return whether the pod's volume can be created or mounted only after the pod has been stopped."""
     return report is not None and statefulset_report(report) is not None and report.disk is None
-
-
-IMPLEMENTATION = PodPlanning()

@@ -9,10 +9,10 @@ from textwrap import indent
 
 from etcd_dr.domain.etcd_version import ETCDCTL_34_RESTORE_WARNING, EtcdVersion, manual_restore_command, restore_tool
 from etcd_dr.domain.nodes.distributions import DistributionServer
+from etcd_dr.domain.platforms import platform_of_source
 from etcd_dr.domain.readiness.kit import CONFIG_NAME, SCRIPT_NAME, KitFacts
 from etcd_dr.domain.signatures import ALLOWED_SIGNERS_NAME, SIGNATURE_NAMESPACE_PREFIX, principal
 from etcd_dr.domain.snapshots.manifest import TopologyMember, membership_options, plugin_of
-from etcd_dr.domain.snapshots.platform import BackupRules
 from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint_parts
 
@@ -207,7 +207,7 @@ def _list_item(step: str) -> str:
 
 def _manual_restore_section(facts: KitFacts) -> Iterator[str]:
     yield "\n## 4. Restore without etcd-dr"
-    platform_restore = BackupRules.for_platform("k3s" if facts.server is not None else facts.platform).kit_restore(
+    platform_restore = platform_of_source("k3s" if facts.server is not None else facts.platform).backups.kit_restore(
         "raised.db"
     )
     if platform_restore is None:

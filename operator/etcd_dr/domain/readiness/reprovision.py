@@ -13,8 +13,9 @@ from enum import StrEnum
 
 from etcd_dr.domain.findings import Finding, Severity, worst_first, worst_severity
 from etcd_dr.domain.nodes.expectations import ReprovisionProblem
-from etcd_dr.domain.readiness.platform import NEXT_STEPS, get_readiness_rules
+from etcd_dr.domain.platforms import platform_of_source
 from etcd_dr.domain.snapshots.file_sources import describe_node_changes, describe_secret_changes, find_files_snapshot
+from etcd_dr.domain.snapshots.platform import NEXT_STEPS, BackupRules
 from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import escape_unprintable
@@ -112,7 +113,7 @@ def _check_files(snapshot: Snapshot, files: Snapshot, snapshots: Sequence[Snapsh
             "Keep the cluster's CA keys and its service account key outside the cluster.",
         )
         return
-    rules = get_readiness_rules(snapshot)
+    rules = _rules_for(snapshot)
     yield from rules.check_coverage(files)
     if not rules.can_evaluate(files):
         return
@@ -134,7 +135,7 @@ def _recorded_problems(snapshot: Snapshot, files: Snapshot) -> Sequence[Reprovis
     for expects in (snapshot.expects, snapshot.manifest.expects):
         if expects is None or (expects.reprovision_files_from or snapshot.summary.id) != files.summary.id:
             continue
-        return get_readiness_rules(snapshot).recorded_problems(expects)
+        return _rules_for(snapshot).recorded_problems(expects)
     return None
 
 
@@ -149,7 +150,7 @@ def _inherited_problems(
     own_problems = _recorded_problems(snapshot, snapshot)
     if file_problems is None or own_problems is None:
         return None
-    return get_readiness_rules(snapshot).combine_problems(snapshot, own_problems, file_problems)
+    return _rules_for(snapshot).combine_problems(snapshot, own_problems, file_problems)
 
 
 def _describe_older_files(files: Snapshot, changes: Sequence[str]) -> Finding:
@@ -159,7 +160,7 @@ def _describe_older_files(files: Snapshot, changes: Sequence[str]) -> Finding:
     return _unknown(
         ReprovisionCode.FILES_OUTDATED,
         escape_unprintable(f"{summary}, but {', and '.join(changes)}"),
-        get_readiness_rules(files).store_files_hint,
+        _rules_for(files).store_files_hint,
     )
 
 
@@ -167,3 +168,8 @@ def _to_reason(problem: ReprovisionProblem, next_step: str) -> Finding:
     is_unknown = problem.is_unknown and problem.code != ReprovisionCode.EXTERNAL_CA  # Stored results can have both.
     severity = Severity.UNKNOWN if is_unknown else Severity.CRITICAL
     return Finding(problem.code, severity, escape_unprintable(problem.summary), next_step)
+
+
+def _rules_for(snapshot: Snapshot) -> BackupRules:
+    """Readiness needs no configured nodes, so the platform follows from the snapshot's manifest."""
+    return platform_of_source(snapshot.summary.source_kind).backups

@@ -26,6 +26,7 @@ from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.domain.nodes.expectations import ControlPlaneFacts
 from etcd_dr.domain.nodes.leftover_data import LeftoverSearch
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.platforms import Platform
 from etcd_dr.domain.recovery.record_samples import RecordSample
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.registered_api_servers import RegisteredApiServer
@@ -414,7 +415,7 @@ class Assessment:
 
     cluster: str
     assessed_at: datetime
-    platform: str
+    platform: Platform
     cluster_id: int | None
     members: tuple[MemberAssessment, ...]
     quorum: QuorumStatus
@@ -682,7 +683,7 @@ class AssessmentInput:
     """
 
     cluster: str
-    platform: str
+    platform: Platform
     at: datetime
     observation: Observation
     inspections: tuple[NodeInspection, ...] = ()

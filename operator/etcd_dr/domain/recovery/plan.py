@@ -417,5 +417,5 @@ def api_server_nodes(assessment: Assessment, nodes: Iterable[str]) -> tuple[str,
 
 def _has_api_server_pod(assessment: Assessment, node: NodeReport) -> bool:
     server = node.api_server
-    is_static_pod = server.is_static_pod if server is not None else assessment.platform == "static-pod"
+    is_static_pod = server.is_static_pod if server is not None else assessment.platform.name == "static-pod"
     return is_static_pod and API_SERVER in node.writers

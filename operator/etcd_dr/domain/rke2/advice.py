@@ -17,6 +17,3 @@ class Rke2Advice(K3sAdvice):
     start_etcd = "systemctl start --no-block rke2-server"
     stop_etcd = RKE2.stop_command
     _SERVER: ClassVar[DistributionServer] = DistributionServer(RKE2)
-
-
-IMPLEMENTATION = Rke2Advice()

@@ -1,7 +1,12 @@
-"""Rates a snapshot's control-plane files by their names, which needs no decryption key."""
+"""Rates a snapshot's control-plane files by their names, which needs no decryption key.
+
+A manifest does not record how etcd runs, and a listing has no nodes to inspect. The names therefore identify one of
+three layouts: Talos machine configurations, kubeadm's files, or kubeadm's files with etcd as a systemd service.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import IntEnum
 
 from etcd_dr.domain.layout import MACHINE_CONFIG_PATH
@@ -18,6 +23,8 @@ IDENTITY_FILES = (
     "etcd/ca.key",
 )
 """The files that are the same on every kubeadm control-plane node, relative to the certificates directory."""
+_KUBESPRAY_ETCD_CA_KEY = "ca-key.pem"
+"""Kubespray keeps etcd's CA outside that directory, under its own names."""
 
 
 class FileCoverage(IntEnum):
@@ -34,20 +41,24 @@ class FileCoverage(IntEnum):
 
 
 def rate_files(manifest: Manifest) -> FileCoverage:
-    names = _file_names(manifest)
-    if not names:
+    if not _file_names(manifest):
         return FileCoverage.NONE
     if hosts := machine_config_hosts(manifest):
         return FileCoverage.COMPLETE if len(hosts) >= len(manifest.topology) else FileCoverage.KEYS
-    if missing := missing_identity_files(manifest):
-        if manifest.expects is not None and manifest.expects.is_kubernetes is False:
-            return FileCoverage.NONE  # Without Kubernetes, the data does not depend on any file.
-        return FileCoverage.SOME_KEYS if len(missing) < len(IDENTITY_FILES) else FileCoverage.OTHER_FILES
-    return FileCoverage.COMPLETE if has_api_server_manifest(manifest) else FileCoverage.KEYS
+    return _rate_kubeadm_files(manifest)
+
+
+def _rate_kubeadm_files(manifest: Manifest) -> FileCoverage:
+    missing = missing_identity_files(manifest)
+    if not missing:
+        return FileCoverage.COMPLETE if has_api_server_manifest(manifest) else FileCoverage.KEYS
+    if manifest.expects is not None and manifest.expects.is_kubernetes is False:
+        return FileCoverage.NONE  # Without Kubernetes, the data does not depend on any file.
+    return FileCoverage.SOME_KEYS if len(missing) < len(IDENTITY_FILES) else FileCoverage.OTHER_FILES
 
 
 def has_api_server_manifest(manifest: Manifest) -> bool:
-    """The manifest is missing if it was moved away during an outage."""
+    """Return whether the API server's manifest is stored. It is missing if it was moved away during an outage."""
     return any(name.endswith("/manifests/kube-apiserver.yaml") for name in _file_names(manifest))
 
 
@@ -62,15 +73,17 @@ def machine_config_hosts(manifest: Manifest) -> tuple[str, ...]:
 
 
 def missing_identity_files(manifest: Manifest) -> list[str]:
+    """Return those of `IDENTITY_FILES` that the cluster needs and the snapshot lacks."""
     names = _file_names(manifest)
-
-    def is_stored(file: str) -> bool:
-        return any(name.endswith(f"/{file}") and not name.endswith(f"/etcd/{file}") for name in names)
-
-    missing = [file for file in IDENTITY_FILES if not is_stored(file)]
-    if has_etcd_service(manifest) and is_stored("ca-key.pem"):
+    missing = [file for file in IDENTITY_FILES if not _is_stored(file, names)]
+    if has_etcd_service(manifest) and _is_stored(_KUBESPRAY_ETCD_CA_KEY, names):
         return [file for file in missing if not file.startswith("etcd/")]
     return missing
+
+
+def _is_stored(file: str, names: Sequence[str]) -> bool:
+    """The certificates directory can be anywhere. etcd's `ca.crt` must not count as the `ca.crt` of Kubernetes."""
+    return any(name.endswith(f"/{file}") and not name.endswith(f"/etcd/{file}") for name in names)
 
 
 def has_etcd_service(manifest: Manifest) -> bool:
@@ -80,6 +93,6 @@ def has_etcd_service(manifest: Manifest) -> bool:
 
 
 def _file_names(manifest: Manifest) -> list[str]:
-    return (
-        [entry.name for entry in manifest.control_plane_files.files] if manifest.control_plane_files is not None else []
-    )
+    if manifest.control_plane_files is None:
+        return []
+    return [entry.name for entry in manifest.control_plane_files.files]

@@ -24,7 +24,7 @@ from enum import IntEnum
 
 from etcd_dr.domain.cluster import Member, MemberStatus, format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.snapshots.platform import BackupRules
+from etcd_dr.domain.platforms import platform_of_source
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import AccessDenied, EtcdError, Failure, NoUsableMember, TlsRefused
 
@@ -298,7 +298,7 @@ def no_candidate_error(choice: MemberChoice, *, platform: str) -> EtcdError:
     failures = [member.observed.failure or Failure("", "") for member in choice.rejected]
     codes = {failure.code for failure in failures}
     kind = next((kind for kind in (TlsRefused, AccessDenied) if codes == {kind.code}), NoUsableMember)
-    next_step = BackupRules.for_platform(platform).no_member_hint
+    next_step = platform_of_source(platform).backups.no_member_hint
     if kind is not NoUsableMember:
         next_step = failures[0].next_step or next_step
     if len(reasons) == 1:

@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, timedelta
 
 from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.platforms import platform_of_source
 from etcd_dr.domain.snapshots.manifest import Manifest
-from etcd_dr.domain.snapshots.platform import BackupRules
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.timeline import ACCEPT_HINT, Timeline
 from etcd_dr.domain.text import format_count, singular_or_plural
@@ -74,7 +74,7 @@ def _check_control_plane_files(recent: Sequence[Snapshot], newest: Snapshot) -> 
 
     The comparison ignores node names, because nodes can be replaced.
     """
-    if BackupRules.for_platform(newest.summary.source_kind).may_omit_files(recent[0].manifest):
+    if platform_of_source(newest.summary.source_kind).backups.may_omit_files(recent[0].manifest):
         return
     if _control_plane_file_names(recent[0].manifest) <= _control_plane_file_names(newest.manifest):
         return

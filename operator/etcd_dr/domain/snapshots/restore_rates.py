@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from statistics import median
 
-from etcd_dr.domain.nodes.advice import load_advice
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 _MIN_SAMPLE_BYTES = 10_000_000  # Smaller transfers are dominated by latency.
@@ -32,7 +32,7 @@ class RestoreRates:
 
     @classmethod
     def observed(cls, snapshots: Sequence[Snapshot], *, platform: str = "") -> RestoreRates:
-        rates = cls(**load_advice(platform).timings)
+        rates = cls(**get_platform(platform).advice.timings)
         manifests = [snapshot.manifest for snapshot in snapshots[-_MAX_SAMPLES:]]
         samples = [
             manifest.database.size_bytes / manifest.duration_seconds

@@ -22,6 +22,3 @@ class SystemdAdvice(KubeadmControlPlaneAdvice):
     timings: ClassVar[Mapping[str, float]] = {"fence_seconds": 5, "stop_seconds": 5, "start_seconds": 3}
     settings_location = "the etcd systemd unit or its environment file (`systemctl cat etcd`)"
     process_and_log = "journalctl -u etcd --since -15min"
-
-
-IMPLEMENTATION = SystemdAdvice()

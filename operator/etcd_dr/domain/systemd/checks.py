@@ -21,6 +21,3 @@ class SystemdCheckRules(KubeadmCheckRules):
         return replace(
             needs, findings=needs.findings - _POD_FINDINGS, certificates=needs.certificates - {"kubelet.conf"}
         )
-
-
-IMPLEMENTATION = SystemdCheckRules()

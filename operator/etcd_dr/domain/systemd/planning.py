@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from etcd_dr.domain.kubeadm.planning import KubeadmFollowUp, KubeadmPlanning
+from etcd_dr.domain.kubeadm.planning import KubeadmPlanning
 from etcd_dr.domain.recovery.steps import PlanStep, StartEtcd
 from etcd_dr.hints import ShellCommand, hint
 
 
-class SystemdFollowUp(KubeadmFollowUp):
+class SystemdPlanning(KubeadmPlanning):
     def cleanup_tasks(self, steps: Sequence[PlanStep], recovery_id: str) -> Iterable[str]:
         # The drop-in for joining a cluster has the complete command line, so it overrides later changes to the unit.
         if joined := sorted({step.node for step in steps if isinstance(step, StartEtcd) and step.joins}):
@@ -20,10 +20,3 @@ class SystemdFollowUp(KubeadmFollowUp):
                 "The recovery adds the drop-in so that etcd can join the cluster. While the drop-in exists, changes to "
                 "the command line in the etcd unit have no effect.",
             )
-
-
-class SystemdPlanning(KubeadmPlanning):
-    follow_up = SystemdFollowUp()
-
-
-IMPLEMENTATION = SystemdPlanning()

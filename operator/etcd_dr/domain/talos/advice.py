@@ -123,6 +123,3 @@ def wipe_etcd_command(node: str, labels: Sequence[str] = ("EPHEMERAL",)) -> str:
     Without partition labels, `talosctl reset` would wipe the entire disk.
     """
     return talosctl(node, "reset", "--graceful=false", "--reboot", f"--system-labels-to-wipe={','.join(labels)}")
-
-
-IMPLEMENTATION = TalosAdvice()

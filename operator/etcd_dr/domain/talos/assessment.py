@@ -8,20 +8,24 @@ from dataclasses import replace
 from etcd_dr.domain.cluster import Member, format_etcd_id
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.nodes.owners import OwningController
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.assessment import (
+    Assessment,
     AssessmentInput,
     KubernetesLayout,
     MemberAssessment,
     UserDeclaration,
 )
 from etcd_dr.domain.recovery.inspection.platform import AssessmentRules, choose_survivor_hint
+from etcd_dr.domain.talos.new_machines import pair_machines
 from etcd_dr.domain.talos.reports import maintenance_machine, talos_report
 from etcd_dr.errors import Failure, NodeFault
 from etcd_dr.hints import ShellCommand, hint
 
 
 class TalosAssessmentRules(AssessmentRules):
+    inspection_timeout_seconds = 30.0
     cluster_id_label = "cluster ID (derived from the Talos CA, not reported by etcd)"
     surviving_data_hint = choose_survivor_hint("a node")
 
@@ -64,6 +68,21 @@ class TalosAssessmentRules(AssessmentRules):
     def unreadable_data_hint(self, member: MemberAssessment) -> str:
         return "Check that the talosconfig has the os:admin role, and that the scratch directory has enough space."
 
+    def pair_machines(self, assessment: Assessment) -> dict[str, str]:
+        return pair_machines(assessment)
+
+    def new_machine_obstacle(self, assessment: Assessment) -> str:
+        return ""  # Only the methods that apply a configuration are blocked, by `new_machines.find_obstacle`.
+
+    def detect_later_bootstrap(self, inputs: AssessmentInput, data: DataState) -> str:
+        return ""  # Talos bootstraps etcd only on request.
+
+    def urgent_actions(self, members: Sequence[MemberAssessment]) -> tuple[str, ...]:
+        return ()
+
+    def find_owners(self, assessment: Assessment) -> tuple[OwningController, ...]:
+        return ()
+
     def detect_split_brain(self, members: Sequence[MemberAssessment]) -> str:
         member_ids_by_node = {}
         for member in members:
@@ -80,6 +99,3 @@ class TalosAssessmentRules(AssessmentRules):
             ShellCommand("etcd-dr snapshot save --endpoint NODE"),
             "Then decide which cluster to keep, and manually wipe the nodes of the other cluster.",
         )
-
-
-IMPLEMENTATION = TalosAssessmentRules()

@@ -8,6 +8,3 @@ from etcd_dr.domain.talos.config_comparison import BLOCKING_CODES
 
 class TalosCheckRules(CheckRules):
     blocking_differences = frozenset(BLOCKING_CODES)
-
-
-IMPLEMENTATION = TalosCheckRules()

@@ -27,7 +27,6 @@ from etcd_dr.domain.recovery.assessment import (
     NodeInspection,
 )
 from etcd_dr.domain.recovery.candidate import Candidate
-from etcd_dr.domain.recovery.inspection.new_machines import NewMachineRules, pair_machines
 from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.talos.machine_config import MachineConfig, StoredConfig, control_plane_file_host
 from etcd_dr.domain.talos.maintenance import (
@@ -85,15 +84,9 @@ class MachineSetup:
         return list(find_misfits(self.config.settings, self.machine, old_address=self.old_address))
 
 
-class TalosNewMachineRules(NewMachineRules):
-    def pair(self, assessment: Assessment) -> dict[str, str]:
-        return {node: member.name if member else "" for node, member in _replaced_members(assessment).items()}
-
-    def obstacle(self, assessment: Assessment) -> str:
-        return ""  # Only the methods that apply a configuration are blocked, by `find_obstacle`.
-
-
-IMPLEMENTATION = TalosNewMachineRules()
+def pair_machines(assessment: Assessment) -> dict[str, str]:
+    """Map the node of each new machine to the lost member that it replaces, or to an empty string."""
+    return {node: member.name if member else "" for node, member in _replaced_members(assessment).items()}
 
 
 def plan_setups(assessment: Assessment) -> list[MachineSetup]:

@@ -2,13 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Sequence, Set
 
-from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment
+from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import Candidate, MissingControlPlaneFiles, NodeEffect, Preconditions
 from etcd_dr.domain.recovery.plan import ExpectedCluster, Plan, SourceChoice
-from etcd_dr.domain.recovery.planning.new_cluster import NewClusterSpec, expected_cluster, suggest_new_machines
-from etcd_dr.domain.recovery.planning.new_cluster_rules import NewClusterRules
+from etcd_dr.domain.recovery.planning.follow_up import (
+    RESTART_CLIENTS_TASK,
+    add_members_task,
+    delete_lost_nodes_task,
+    restart_kubelets_task,
+)
+from etcd_dr.domain.recovery.planning.new_cluster import (
+    NewClusterSpec,
+    NewMembers,
+    expected_cluster,
+    suggest_new_machines,
+)
 from etcd_dr.domain.recovery.planning.old_members import check_old_members
 from etcd_dr.domain.recovery.planning.platform import PlanningRules
 from etcd_dr.domain.recovery.planning.situation import RecoverySituation
@@ -16,12 +26,34 @@ from etcd_dr.domain.recovery.planning.source_choice import SurvivorChoice
 from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
 from etcd_dr.domain.talos import methods, new_machines
-from etcd_dr.domain.talos.follow_up import TalosFollowUp
+from etcd_dr.domain.talos.advice import RESTART_KUBELET, wipe_etcd_command
+from etcd_dr.domain.talos.methods import fallback_wipe_labels
+from etcd_dr.domain.talos.new_machines import follow_up_tasks
 from etcd_dr.domain.talos.step_list import TalosStepList
 from etcd_dr.errors import NothingPossible
+from etcd_dr.hints import ShellCommand, hint
 
 
-class TalosNewCluster(NewClusterRules):
+class TalosPlanning(PlanningRules):
+    step_list = TalosStepList
+    methods_restoring_files = ()
+
+    def start_candidate(self, situation: RecoverySituation) -> Candidate:
+        return methods.start_candidate(situation.assessment)
+
+    def existing_cluster_candidates(self, situation: RecoverySituation) -> list[Candidate]:
+        return list(methods.existing_cluster_candidates(situation.assessment, situation.options))
+
+    def revise_proposal(
+        self, situation: RecoverySituation, candidates: list[Candidate], recommended: Candidate | None
+    ) -> tuple[list[Candidate], Candidate | None]:
+        if situation.assessment.data_conflict or situation.assessment.split_brain_problem:
+            recommended = None
+        return super().revise_proposal(situation, candidates, recommended)
+
+    def with_warnings(self, candidate: Candidate, assessment: Assessment) -> Candidate:
+        return new_machines.with_warnings(candidate, assessment)
+
     def choose_survivor(self, situation: RecoverySituation) -> SurvivorChoice:
         return methods.choose_survivor(situation.assessment, situation.options)
 
@@ -61,29 +93,6 @@ class TalosNewCluster(NewClusterRules):
             raise NothingPossible(problem, subject=assessment.cluster)
         return expected_cluster([member], methods.CLUSTER_TOKEN)
 
-
-class TalosPlanning(PlanningRules):
-    step_list = TalosStepList
-    new_cluster = TalosNewCluster()
-    follow_up = TalosFollowUp()
-    methods_restoring_files = ()
-
-    def start_candidate(self, situation: RecoverySituation) -> Candidate:
-        return methods.start_candidate(situation.assessment)
-
-    def existing_cluster_candidates(self, situation: RecoverySituation) -> list[Candidate]:
-        return list(methods.existing_cluster_candidates(situation.assessment, situation.options))
-
-    def revise_proposal(
-        self, situation: RecoverySituation, candidates: list[Candidate], recommended: Candidate | None
-    ) -> tuple[list[Candidate], Candidate | None]:
-        if situation.assessment.data_conflict or situation.assessment.split_brain_problem:
-            recommended = None
-        return super().revise_proposal(situation, candidates, recommended)
-
-    def with_warnings(self, candidate: Candidate, assessment: Assessment) -> Candidate:
-        return new_machines.with_warnings(candidate, assessment)
-
     def plan_new_cluster(self, plan: StepList, situation: RecoverySituation, spec: NewClusterSpec) -> None:
         methods.plan_new_cluster(plan, spec)
 
@@ -98,5 +107,39 @@ class TalosPlanning(PlanningRules):
     def finish_plan(self, plan: Plan, situation: RecoverySituation) -> Plan:
         return plan  # Talos manages the API servers, so the user has none to restart.
 
+    def client_tasks(self, assessment: Assessment, new_cluster: NewClusterSpec) -> Iterable[str]:
+        if not new_cluster.bump_revision:
+            yield RESTART_CLIENTS_TASK
+            yield restart_kubelets_task(RESTART_KUBELET.format(node="ADDRESS"))
 
-IMPLEMENTATION = TalosPlanning()
+    def exclusion_hint(self, *, has_node: bool, is_lost: bool) -> str:
+        return "{exclusion}"
+
+    def lost_node_tasks(
+        self, assessment: Assessment, membership: NewMembers, lost: Set[str], replaced: Set[str]
+    ) -> Iterable[str]:
+        if lost - replaced:
+            yield delete_lost_nodes_task(sorted(lost))
+
+    def replacement_task(self, assessment: Assessment, lost: Sequence[str]) -> str:
+        return add_members_task(
+            lost,
+            assessment.platform.advice.add_member_hint(),
+            "If a replacement has a new address, update the nodes and etcd endpoints in the etcd-dr configuration.",
+        )
+
+    def old_data_tasks(self, assessment: Assessment, membership: NewMembers, replaced: Set[str]) -> Iterable[str]:
+        unreplaced = (member for member in assessment.members if member.name not in replaced)
+        if lost := ", ".join(member.name for member in unreplaced if member.verdict is MemberVerdict.SAID_LOST):
+            yield hint(
+                f"Do not let a member that was declared lost ({lost}) reconnect with its old data.",
+                "If it comes back online, it could join the new cluster and cause data inconsistency.",
+                "If the member's node belongs to another running cluster, do not wipe it. Otherwise, wipe the "
+                "node before it can reconnect to the other nodes:",
+                ShellCommand(wipe_etcd_command("NODE", fallback_wipe_labels(assessment))),
+            )
+        if wiped := [m.node for m in assessment.members if m.has_data and m.node in membership.nodes]:
+            yield f"Check the pods on {', '.join(wiped)}, because the wipe has deleted their local volumes."
+
+    def new_machine_tasks(self, assessment: Assessment, new_machines: Collection[str]) -> Iterable[str]:
+        return follow_up_tasks(assessment)

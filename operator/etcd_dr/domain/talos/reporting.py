@@ -18,6 +18,3 @@ class TalosReporting(ReportingRules):
         if config_steps(plan.steps):
             return ["If you no longer have a talosconfig, see `etcd-dr docs renew-a-talosconfig`."]
         return super().new_machine_advice(plan)
-
-
-IMPLEMENTATION = TalosReporting()

@@ -30,12 +30,12 @@ from etcd_dr.workflows.kubeadm.blank_machine_check import inspect_machines
 from etcd_dr.workflows.kubeadm.version_survey import compare_with_blank_machines, compare_with_static_pods
 from etcd_dr.workflows.nodes.examine_setup import examine_setup
 from etcd_dr.workflows.recovery.execution.read_only_steps import CheckRun, StepChecks
-from etcd_dr.workflows.recovery.planning.platform import PlatformChecks, PlatformDialog
+from etcd_dr.workflows.recovery.planning.platform import PlatformDialog, ShellChecks
 from etcd_dr.workflows.recovery.planning.version_survey import VersionSurvey
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution, RecoveryPorts
 
 
-class KubeadmChecks(PlatformChecks):
+class KubeadmChecks(ShellChecks):
     def add_node_fixes(self, plan: Plan, control_plane: ControlPlane | None, *, now: datetime) -> Plan:
         nodes = control_plane.nodes if control_plane is not None else ()
         used = needs_by_node(plan.steps, plan.platform).keys() - plan.new_machines.keys()

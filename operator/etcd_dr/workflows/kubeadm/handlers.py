@@ -47,13 +47,13 @@ from etcd_dr.workflows.recovery.steps.platform import (
     STALE_CLIENTS_WARNING,
     AbortWarnings,
     PhaseScope,
-    PlatformSteps,
+    ShellSteps,
     StepHandler,
     handler,
 )
 
 
-class KubeadmSteps(PlatformSteps):
+class KubeadmSteps(ShellSteps):
     handlers = (
         # Fixing the nodes
         handler(RenewCertificates, node_fix_steps.renew_certificates, requires=KubeletNode),
@@ -124,6 +124,3 @@ class KubeadmSteps(PlatformSteps):
 
     def phase_scope(self, execution: RecoveryExecution) -> PhaseScope:
         return PhaseScope(webhook_steps.relaxed_phases(execution.plan), partial(webhook_steps.keep_relaxed, execution))
-
-
-IMPLEMENTATION = KubeadmSteps()

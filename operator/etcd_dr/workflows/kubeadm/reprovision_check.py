@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from etcd_dr.domain.kubeadm.reprovision_check import (
@@ -23,10 +24,11 @@ from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.errors import ConfigError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.encryption_at_rest import ReadKeys
-from etcd_dr.workflows.snapshots.control_plane_data import read_control_plane_data
+from etcd_dr.workflows.snapshots.control_plane_data import ControlPlaneData, read_control_plane_data
 from etcd_dr.workflows.snapshots.key_files import try_key_file
-from etcd_dr.workflows.snapshots.reprovision_check import BackupContents, ReprovisionCheck
+from etcd_dr.workflows.snapshots.reprovision_check import BackupContents
 
+_CONFIG_MAPS = tuple(SETTINGS_KEYS.values())
 _NOT_KUBEADM = ReprovisionProblem(
     code=ReprovisionCode.NOT_KUBEADM,
     summary="kubeadm does not manage this control plane, so the files that reprovisioning needs are unknown",
@@ -34,14 +36,12 @@ _NOT_KUBEADM = ReprovisionProblem(
 )
 
 
-class KubeadmReprovisionCheck(ReprovisionCheck):
-    config_maps = tuple(SETTINGS_KEYS.values())
-
-    def run(self, expects: Expectations, backup: BackupContents) -> Expectations:
-        if not _is_managed_by_kubeadm(backup):
-            return expects.replace(reprovision=(_NOT_KUBEADM,))
-        problems = _check(backup, kubernetes_versions=expects.kubernetes_versions or ())
-        return expects.replace(reprovision=tuple(problems), control_plane=backup.data.facts)
+def check_kubeadm_files(expects: Expectations, backup: BackupContents) -> Expectations:
+    data = backup.read_data(_CONFIG_MAPS)
+    if not _is_managed_by_kubeadm(data, backup.files):
+        return expects.replace(reprovision=(_NOT_KUBEADM,))
+    problems = _check(data, backup, kubernetes_versions=expects.kubernetes_versions or ())
+    return expects.replace(reprovision=tuple(problems), control_plane=data.facts)
 
 
 def check_reprovision_files(
@@ -53,19 +53,20 @@ def check_reprovision_files(
     result means that every check ran and passed. A check that cannot be completed yields a problem with `is_unknown`
     set. `etcd_version` is the version that wrote the database, if it is known.
     """
-    data = read_control_plane_data(database, context, config_maps=KubeadmReprovisionCheck.config_maps)
-    return tuple(_check(BackupContents(data, files, read_keys, etcd_version)))
+    backup = BackupContents(partial(read_control_plane_data, database, context), files, read_keys, etcd_version)
+    return tuple(_check(backup.read_data(_CONFIG_MAPS), backup))
 
 
-def _is_managed_by_kubeadm(backup: BackupContents) -> bool:
-    if not any(key.endswith(SETTINGS_KEYS[KUBEADM_CONFIG]) for key in backup.data.config_maps):
+def _is_managed_by_kubeadm(data: ControlPlaneData, files: Sequence[ControlPlaneFile]) -> bool:
+    if not any(key.endswith(SETTINGS_KEYS[KUBEADM_CONFIG]) for key in data.config_maps):
         return False
     # A hosted control plane can have kubeadm's ConfigMap, but its API server is not a pod of the same cluster.
-    return backup.data.has_api_server_pod or bool(select_reprovision_files(backup.files).kubeadm_manifests)
+    return data.has_api_server_pod or bool(select_reprovision_files(files).kubeadm_manifests)
 
 
-def _check(backup: BackupContents, *, kubernetes_versions: Sequence[str] = ()) -> Iterator[ReprovisionProblem]:
-    data = backup.data
+def _check(
+    data: ControlPlaneData, backup: BackupContents, *, kubernetes_versions: Sequence[str] = ()
+) -> Iterator[ReprovisionProblem]:
     selection = select_reprovision_files(backup.files)
     if data.has_external_ca and not selection.external_keys:  # The controller manager's manifest is not stored.
         selection = replace(selection, external_keys=(f"{selection.certificates_directory}/ca.key",))
@@ -90,6 +91,3 @@ def _check(backup: BackupContents, *, kubernetes_versions: Sequence[str] = ()) -
     yield from check_key_pairs(selection)
     yield from check_authorities(selection, config_maps)
     yield from check_encryption(selection, trial, has_encrypted_values=bool(data.samples), uses_kms=data.uses_kms)
-
-
-IMPLEMENTATION = KubeadmReprovisionCheck()

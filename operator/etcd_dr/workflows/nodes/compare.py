@@ -40,7 +40,6 @@ from etcd_dr.domain.nodes.keys import (
 from etcd_dr.domain.platforms import platform_of_files
 from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile, find_control_plane_file, parse_name
 from etcd_dr.domain.snapshots.key_files import has_key_file_name, is_key_file
-from etcd_dr.domain.snapshots.platform import BackupRules
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.stale_state import StaleKubernetesState
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, NodeError, NodeUnreachable
@@ -108,7 +107,7 @@ def describe_control_plane_files(files: Iterable[ControlPlaneFile], context: Con
 
 
 def _fingerprint(node: str, files: Mapping[str, bytes]) -> NodeFingerprints:
-    return BackupRules.for_platform(platform_of_files(files)).fingerprint_files(node, files)
+    return platform_of_files(files).backups.fingerprint_files(node, files)
 
 
 def compare_nodes(snapshot: Snapshot, environment: RestoreEnvironment) -> Iterator[EnvironmentDifference]:

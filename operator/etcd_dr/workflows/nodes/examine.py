@@ -16,12 +16,12 @@ from etcd_dr.config.connections import NodeSection
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate, should_recheck
-from etcd_dr.domain.health.findings.platform import PlatformFindings
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.cluster_view import listed_alarms
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.text import format_timeout
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import (
@@ -153,7 +153,7 @@ def examine_hosts(
         futures.wait([start_task(node.close) for node in nodes], timeout=_CLOSE_SECONDS)
     if cluster is None:
         return HostsObservation(taken_at, platform, reports, snapshots=snapshots)
-    cluster = replace(cluster, platform_state=PlatformFindings.for_platform(platform).state_from_nodes(reports))
+    cluster = replace(cluster, platform_state=get_platform(platform).findings.state_from_nodes(reports))
     members = cluster.view.members.members if cluster.view.members is not None else ()
     alarms = listed_alarms(cluster.view)
     return HostsObservation(taken_at, platform, reports, members, cluster.quorum, alarms, health=evaluate(cluster))

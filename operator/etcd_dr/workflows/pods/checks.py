@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from etcd_dr.errors import KubernetesError
 from etcd_dr.ports.control_plane import ControlPlane, SchedulingBlocker
+from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.execution.run import unblock_scheduling
 from etcd_dr.workflows.recovery.planning.platform import PlatformChecks, PlatformDialog
 
@@ -42,6 +43,9 @@ class PodChecks(PlatformChecks):
 
         if control_plane.hold(stops_failing=True, deadline=_BLOCK_TIMEOUT_SECONDS):
             cleanup.callback(unblock)
+
+    def check_credentials(self, checks: CheckResults) -> None:
+        """Add no check, because the preflight step tests the access to each pod."""
 
     def _ask_to_block_scheduling(self, dialog: PlatformDialog) -> bool:
         subject = f"StatefulSet {self.statefulset}"

@@ -11,10 +11,10 @@ from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.ports.pods import Volumes
 from etcd_dr.workflows.pods import volume_steps
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.steps.platform import AbortWarnings, PlatformSteps, handler
+from etcd_dr.workflows.recovery.steps.platform import AbortWarnings, ShellSteps, handler
 
 
-class PodsSteps(PlatformSteps):
+class PodsSteps(ShellSteps):
     handlers = (
         handler(ReserveVolume, volume_steps.reserve_volume, requires=Volumes),
         handler(BindVolume, volume_steps.bind_volume, undo=volume_steps.unbind_volume, requires=Volumes),
@@ -32,6 +32,3 @@ class PodsSteps(PlatformSteps):
         # The assessed cluster may have been bootstrapped again with a different ID.
         facts = execution.facts_of(steps.AwaitCluster) or {}
         return parse_etcd_id(str(facts.get("cluster_id") or ""))
-
-
-IMPLEMENTATION = PodsSteps()

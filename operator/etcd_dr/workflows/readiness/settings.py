@@ -175,7 +175,7 @@ def readiness_settings(
 ) -> ReadinessSettings:
     """Return a cluster's readiness settings. `reading_interval` is the time between catalog refreshes."""
     return ReadinessSettings(
-        platform=target.control_plane.platform if target.control_plane is not None else target.platform,
+        platform=target.platform or "etcd",
         drill_max_age=drill_max_age(target, now=now),
         thresholds=Thresholds().with_overrides(target.health.thresholds),
         keeps_control_plane_files=target.control_plane_files.is_enabled,

@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, wait
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from importlib import import_module
 from pathlib import Path
 from typing import Protocol
 
@@ -222,7 +221,7 @@ class SnapshotAttempt:
         is_done = False
         with DaemonThreadPool() as pool:
             stored = pool.submit(upload.run, relay)
-            pool.submit(import_module, "etcd_dr.boltdb.examination")  # load numpy during the transfer
+            pool.submit(_load_examination)
             try:
                 checked = self._receive(relay, pool, stored)
                 file = PlainFile(scratch.path, checked.plain_digest, VerificationOrigin.SCRATCH)
@@ -420,3 +419,8 @@ class SnapshotAttempt:
             )
         self.dependencies.context.raise_if_cancelled()
         return copy
+
+
+def _load_examination() -> None:
+    """Import the database checks, so that numpy loads during the transfer."""
+    import etcd_dr.boltdb.examination  # noqa: F401, PLC0415

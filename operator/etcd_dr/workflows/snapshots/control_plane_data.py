@@ -55,7 +55,7 @@ class ControlPlaneData:
         )
 
 
-def read_control_plane_data(database: Path, context: Context, *, config_maps: Sequence[bytes] = ()) -> ControlPlaneData:
+def read_control_plane_data(database: Path, context: Context, config_maps: Sequence[bytes] = ()) -> ControlPlaneData:
     """`config_maps` has the key suffixes of additional ConfigMaps to read from the `kube-` namespaces."""
     suffixes = (*_CONFIG_MAPS, *config_maps)
     data = ControlPlaneData()

@@ -6,13 +6,12 @@ drills repeat it with the stored files. A platform implements it in `workflows/<
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import ClassVar
 
 from etcd_dr.domain.nodes.expectations import Expectations, ReprovisionProblem
-from etcd_dr.domain.platforms import PlatformInterface, platform_of_source
 from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
 from etcd_dr.domain.snapshots.file_coverage import FileCoverage
 from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
@@ -23,6 +22,7 @@ from etcd_dr.errors import Cancelled, EtcdDrError, ObjectMissing, SnapshotDamage
 from etcd_dr.ports.encryption_at_rest import ReadKeys
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.control_plane_files import read_control_plane_files
+from etcd_dr.workflows.platforms import reprovision_check
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.control_plane_data import ControlPlaneData, read_control_plane_data
 from etcd_dr.workflows.snapshots.key_files import (
@@ -34,7 +34,8 @@ from etcd_dr.workflows.snapshots.key_files import (
 class BackupContents:
     """A snapshot's data and the control-plane files to compare with it."""
 
-    data: ControlPlaneData
+    read_data: Callable[[Sequence[bytes]], ControlPlaneData]
+    """Reads the database, including the ConfigMaps whose keys have the given suffixes."""
     files: Sequence[ControlPlaneFile]
     read_keys: ReadKeys
     etcd_version: str
@@ -43,17 +44,8 @@ class BackupContents:
     """The results of decrypting objects other than Secrets."""
 
 
-class ReprovisionCheck(PlatformInterface):
-    """A platform's check of whether blank machines can be set up from a backup. The default checks nothing."""
-
-    implemented_in = "workflows.{platform}.reprovision_check"
-
-    config_maps: ClassVar[Sequence[bytes]] = ()
-    """The key suffixes of the ConfigMaps in which the platform stores its settings."""
-
-    def run(self, expects: Expectations, backup: BackupContents) -> Expectations:
-        """Return `expects` with the problems that were found."""
-        return expects
+ReprovisionCheck = Callable[[Expectations, BackupContents], Expectations]
+"""Returns the expectations with the problems that would keep blank machines from being set up from the backup."""
 
 
 def with_reprovision_check(
@@ -73,9 +65,9 @@ def with_reprovision_check(
     if not expects.is_kubernetes or dependencies.key_files is None:
         return expects
     try:
-        check = ReprovisionCheck.for_platform(platform_of_source(source))
-        data = read_control_plane_data(database, dependencies.context, config_maps=check.config_maps)
-        return check.run(expects, BackupContents(data, files, dependencies.key_files.read, etcd_version, trials))
+        read_data = partial(read_control_plane_data, database, dependencies.context)
+        backup = BackupContents(read_data, files, dependencies.key_files.read, etcd_version, trials)
+        return reprovision_check(source)(expects, backup)
     except Cancelled:
         raise
     except Exception as error:  # noqa: BLE001 - a failure of this check must not fail the snapshot

@@ -12,8 +12,9 @@ from shlex import quote
 from etcd_dr import boltdb
 from etcd_dr.domain.etcd_version import ETCDCTL_34_RESTORE_WARNING, EtcdVersion, manual_restore_command, restore_tool
 from etcd_dr.domain.nodes.distributions import K0S, K3S, RKE2, DistributionServer
+from etcd_dr.domain.platforms import platform_of_source
 from etcd_dr.domain.snapshots.manifest import TopologyMember, membership_options
-from etcd_dr.domain.snapshots.platform import BackupRules, ManualRestore
+from etcd_dr.domain.snapshots.platform import ManualRestore
 from etcd_dr.domain.snapshots.revision_bump import bump_for
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.workflows.snapshots.fetch import FetchedDatabase
@@ -100,7 +101,7 @@ def _platform_restore_command(
     file: Path, source: SourceCluster, server: DistributionServer | None
 ) -> ManualRestore | None:
     """Return the restore command of the platform or distribution, or None if etcd's own tools are used."""
-    if restore := BackupRules.for_platform(source.platform).manual_restore(file):
+    if restore := platform_of_source(source.platform).backups.manual_restore(file):
         return restore
     if "k0s_backup_" in source.original_name or (server is not None and server.distribution is K0S):
         return ManualRestore(

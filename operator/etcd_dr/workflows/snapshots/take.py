@@ -33,15 +33,14 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.membership import membership_advice
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.members.v2_keys import MIGRATION_HINT, NOT_COVERED
-from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.expectations import Expectations
+from etcd_dr.domain.platforms import platform_of_source
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.snapshots.ancestry import Relation
 from etcd_dr.domain.snapshots.clones import CLONE_HINT, describe_clone, describe_move
 from etcd_dr.domain.snapshots.key_files import find_key_file_problem
 from etcd_dr.domain.snapshots.manifest import ControlPlaneFilesFacts, KeyFileTrial, Manifest, SourceFacts
 from etcd_dr.domain.snapshots.member_choice import MemberChoice, RankedMember, choose_member, no_candidate_error
-from etcd_dr.domain.snapshots.platform import BackupRules
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification, VerificationResult
 from etcd_dr.domain.snapshots.version_changes import with_manifest_versions
@@ -393,7 +392,7 @@ class _SnapshotRun:
                 members += stored.members
         self.misrecorded = stored.misrecorded(members)
         version = EtcdVersion.parse(source.status.version)
-        platform = load_advice(self.request.platform)
+        platform = platform_of_source(self.request.platform).advice
         for advice in membership_advice(
             self.misrecorded, owner=source.observed.label, version=version, platform=platform
         ):
@@ -422,7 +421,7 @@ class _SnapshotRun:
             from etcd_dr.domain.health.findings.member_files import describe_downgrade  # noqa: PLC0415
 
             version = EtcdVersion.parse(received.source.status.version)
-            platform = load_advice(self.request.platform)
+            platform = platform_of_source(self.request.platform).advice
             advice = describe_downgrade(received.status.downgrade_to, running=version, commands=platform)
             self.warnings.append(hint(f"{advice.summary}.", advice.next_step))
 
@@ -581,7 +580,7 @@ class _SnapshotRun:
         )
         members = member_list.members if member_list and member_list.members else received.status.members
         topology = topology_of(correct_members(members, self.misrecorded))
-        rules = BackupRules.for_platform(request.platform)
+        rules = platform_of_source(request.platform).backups
         return Manifest(
             id=str(received.snapshot_id),
             cluster=self.dependencies.archive.cluster,

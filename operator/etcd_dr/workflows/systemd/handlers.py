@@ -17,6 +17,3 @@ class SystemdSteps(KubeadmSteps):
             StartStoppedKubelet, node_fix_steps.start_kubelet, undo=node_fix_steps.stop_kubelet, requires=KubeletNode
         ),
     )
-
-
-IMPLEMENTATION = SystemdSteps()

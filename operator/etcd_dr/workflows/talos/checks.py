@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import dataclass
 
 from etcd_dr.config.target import Target
@@ -17,10 +18,11 @@ from etcd_dr.domain.talos.reports import maintenance_machine, talos_report
 from etcd_dr.domain.talos.steps import TalosCheckConfig, TalosCompareConfigs, TalosPreflight, config_steps
 from etcd_dr.domain.talos.version_advice import TalosVersionComparison
 from etcd_dr.errors import Cancelled, EtcdDrError
+from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.talos import TalosFleet
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.execution.read_only_steps import CheckRun, StepChecks
-from etcd_dr.workflows.recovery.planning.platform import PlatformChecks
+from etcd_dr.workflows.recovery.planning.platform import PlatformChecks, PlatformDialog
 from etcd_dr.workflows.recovery.planning.version_survey import VersionSurvey
 from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.steps.preflight import check_this_machine
@@ -32,6 +34,16 @@ _SECRETS_CHECK = "secrets"
 @dataclass(frozen=True)
 class TalosChecks(PlatformChecks):
     open_fleet: Callable[[], TalosFleet]
+
+    def offer_precautions(
+        self,
+        control_plane: ControlPlane | None,
+        dialog: PlatformDialog,
+        cleanup: ExitStack,
+        *,
+        warn: Callable[[str], None],
+    ) -> None:
+        """Offer nothing, because Talos bootstraps etcd only on request."""
 
     def describe_api_access(self, node: NodeReport | None) -> str:
         if (machine := maintenance_machine(node)) is not None:

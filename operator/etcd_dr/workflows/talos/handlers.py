@@ -69,6 +69,3 @@ class TalosSteps(PlatformSteps):
 
     def find_old_cluster(self, execution: RecoveryExecution, new_members: Collection[str]) -> list[str]:
         return verification.find_old_cluster(execution, new_members)
-
-
-IMPLEMENTATION = TalosSteps()

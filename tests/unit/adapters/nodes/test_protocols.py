@@ -12,8 +12,7 @@ import pytest
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.pods.control_plane import StatefulSetControlPlane
 from etcd_dr.config.connections import ControlPlaneSection, LocalSection, NodeSection, PodsSection
-from etcd_dr.domain.nodes.advice import load_advice
-from etcd_dr.domain.platforms import ConfigurablePlatform
+from etcd_dr.domain.platforms import ConfigurablePlatform, get_platform
 from etcd_dr.ports.control_plane import ControlPlane, FencingNode, FetchingNode, KubeletNode, SchedulingBlocker
 from etcd_dr.ports.kubeadm import KubeadmNode
 from etcd_dr.wiring.nodes import open_nodes
@@ -63,7 +62,7 @@ def test_fake_has_the_protocols_of_the_adapter(control_plane: ControlPlane) -> N
 
 
 def test_advice_matches_the_protocols_of_the_adapter(control_plane: ControlPlane) -> None:
-    platform = load_advice(control_plane.platform)
+    platform = get_platform(control_plane.platform).advice
 
     assert platform.accepts_new_nodes is isinstance(control_plane.nodes[0], KubeadmNode)
     assert platform.runs_inside_kubernetes is isinstance(control_plane, SchedulingBlocker)

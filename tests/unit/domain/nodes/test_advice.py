@@ -7,14 +7,13 @@ import subprocess
 import pytest
 
 from builders.health_check import HealthCheckBuilder
-from etcd_dr.domain.nodes.advice import load_advice
-from etcd_dr.domain.platforms import PLATFORM_PACKAGES
+from etcd_dr.domain.platforms import PLATFORMS, get_platform
 from etcd_dr.hints import hint_commands
 
 TOOLS_MISSING_ON_TALOS = ("etcdctl", "journalctl", "crictl", "kubeadm", "systemctl")
 
 
-@pytest.mark.parametrize("platform", [*PLATFORM_PACKAGES, ""])
+@pytest.mark.parametrize("platform", PLATFORMS)
 @pytest.mark.parametrize("down", [("m3",), ("m2", "m3"), ("m1", "m2", "m3")], ids=len)
 def test_outage_hints_never_mix_journalctl_and_crictl(platform: str, down: tuple[str, ...]) -> None:
     health = HealthCheckBuilder()
@@ -38,7 +37,7 @@ def test_outage_hints_never_mix_journalctl_and_crictl(platform: str, down: tuple
     ],
 )
 def test_process_status_commands_match_the_platform(platform: str, expected: str) -> None:
-    assert expected in load_advice(platform).process_status_commands("https://10.0.0.2:2379")
+    assert expected in get_platform(platform).advice.process_status_commands("https://10.0.0.2:2379")
 
 
 @pytest.mark.parametrize("platform", ["talos", "static-pod", "systemd", "local", ""])
@@ -58,9 +57,9 @@ def test_hints_for_unreachable_members_use_only_tools_of_the_platform(platform: 
         assert "kubeadm" not in hints
 
 
-@pytest.mark.parametrize("name", [*PLATFORM_PACKAGES, ""])
+@pytest.mark.parametrize("name", PLATFORMS)
 def test_independent_commands_are_on_separate_lines(name: str) -> None:
-    platform = load_advice(name)
+    platform = get_platform(name).advice
     commands = [
         platform.process_and_log,
         platform.start_and_log,
@@ -73,7 +72,7 @@ def test_independent_commands_are_on_separate_lines(name: str) -> None:
 
 def test_etcdctl_runs_in_the_etcd_container_on_kubeadm() -> None:
     """kubeadm does not install etcdctl on the node, but the etcd image includes it."""
-    command = load_advice("static-pod").etcdctl("https://10.0.0.1:2379", "defrag")
+    command = get_platform("static-pod").advice.etcdctl("https://10.0.0.1:2379", "defrag")
 
     assert command.startswith("crictl exec $(crictl ps -q --name '^etcd$') etcdctl --cacert=/etc/kubernetes/pki/etcd/")
     assert command.endswith("--endpoints=https://10.0.0.1:2379 defrag")
@@ -90,11 +89,11 @@ def test_etcdctl_runs_in_the_etcd_container_on_kubeadm() -> None:
 )
 @pytest.mark.parametrize("endpoint", ["10.0.0.2:50000", "https://10.0.0.2:2379"])
 def test_etcdctl_commands_are_translated_to_talosctl(endpoint: str, arguments: tuple[str, ...], command: str) -> None:
-    assert load_advice("talos").etcdctl(endpoint, *arguments) == command
+    assert get_platform("talos").advice.etcdctl(endpoint, *arguments) == command
 
 
 def test_talos_hints_omit_manual_promotion_and_downgrade_with_talosctl() -> None:
-    talos = load_advice("talos")
+    talos = get_platform("talos").advice
 
     assert "promote beef" not in talos.promote_hint("beef")
     assert "runbooks/members" in talos.promote_hint("beef")
@@ -103,9 +102,9 @@ def test_talos_hints_omit_manual_promotion_and_downgrade_with_talosctl() -> None
     assert not any(tool in talos.change_version_hint("3.5") for tool in TOOLS_MISSING_ON_TALOS)
 
 
-@pytest.mark.parametrize("name", [*PLATFORM_PACKAGES, ""])
+@pytest.mark.parametrize("name", PLATFORMS)
 def test_advice_is_a_complete_hint_with_valid_commands(name: str) -> None:
-    platform = load_advice(name)
+    platform = get_platform(name).advice
     hints = [
         platform.add_member_hint(),
         platform.rejoin_hint(),
@@ -127,6 +126,6 @@ def test_advice_is_a_complete_hint_with_valid_commands(name: str) -> None:
 
 
 def test_advice_for_a_client_certificate_renews_whichever_kubeadm_certificate_is_in_use() -> None:
-    advice = load_advice("static-pod").renew_certificate_hint("client")
+    advice = get_platform("static-pod").advice.renew_certificate_hint("client")
 
     assert hint_commands(advice) == ["kubeadm certs renew all"]

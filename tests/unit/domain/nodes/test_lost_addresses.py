@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.domain.health.address_advice import lost_address_hint
-from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.lost_addresses import find_lost_addresses
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.hints import hint_commands
 from fakes.host_observations import LAUNCH, launch_config
 
@@ -92,7 +92,7 @@ def test_printed_command_replaces_only_the_lost_address(tmp_path: Path, old: str
     assert report.etcd is not None
     report = replace(report, etcd=replace(report.etcd, listener_files=(str(manifest),)))
 
-    [command] = hint_commands(lost_address_hint(report, find_lost_addresses(report), load_advice("static-pod")))
+    [command] = hint_commands(lost_address_hint(report, find_lost_addresses(report), get_platform("static-pod").advice))
     subprocess.run(["sh", "-c", command], check=True)
 
     assert manifest.read_text() == f"cp1=https://{new}:2380,cp2=https://{similar}:2380\n"
@@ -102,4 +102,4 @@ def test_printed_command_replaces_only_the_lost_address(tmp_path: Path, old: str
 def test_remedy_includes_the_certificates(platform: str, advice: str) -> None:
     report = replace(node_at("10.0.0.21"), etcd=launch_config(1))
 
-    assert advice in lost_address_hint(report, find_lost_addresses(report), load_advice(platform))
+    assert advice in lost_address_hint(report, find_lost_addresses(report), get_platform(platform).advice)

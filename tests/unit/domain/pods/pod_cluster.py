@@ -11,6 +11,7 @@ from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.members.observation import NOT_PROBED, ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.pods.reports import with_statefulset
 from etcd_dr.domain.pods.volumes import (
     VolumeReservation,
@@ -168,7 +169,7 @@ class PodCluster:
         return Assessment(
             cluster="prod",
             assessed_at=START_TIME,
-            platform="pods",
+            platform=get_platform("pods"),
             cluster_id=1,
             members=members,
             quorum=QuorumStatus.HELD if has_quorum else QuorumStatus.LOST_FOR_GOOD,

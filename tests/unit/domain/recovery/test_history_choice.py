@@ -9,6 +9,7 @@ import pytest
 
 from builders.recovery import make_empty_plan
 from etcd_dr.domain.changes.change_log import ChangeLog, Segment, SegmentName
+from etcd_dr.domain.platforms import KUBEADM
 from etcd_dr.domain.recovery.assessment import Assessment, QuorumStatus
 from etcd_dr.domain.recovery.candidate import Ambiguity, Candidate, PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.losses import Loss
@@ -123,7 +124,7 @@ def test_each_command_has_the_other_flags_that_the_restore_needs():
         method=RecoveryMethod.RESTORE, summary="", loss=Loss(text=""), named=named, needs=(named, "--allow-data-loss")
     )
     blocked = restore.model_copy(update={"obstacle": "etcdutl is missing"})
-    assessment = Assessment("prod", LOG_END, "kubeadm", None, members=(), quorum=QuorumStatus.HELD, reason="")
+    assessment = Assessment("prod", LOG_END, KUBEADM, None, members=(), quorum=QuorumStatus.HELD, reason="")
     ambiguity = find_ambiguous_history((History((EARLIER,)), History((LATER,))), PlanOptions(), log=None)
 
     candidate = require_choice(restore, ambiguity, assessment)

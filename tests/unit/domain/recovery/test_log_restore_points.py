@@ -10,6 +10,7 @@ import pytest
 from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint, Segment, SegmentName
 from etcd_dr.domain.changes.selection import RestorePointSelection
 from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.platforms import KUBEADM
 from etcd_dr.domain.recovery.assessment import Assessment, QuorumStatus
 from etcd_dr.domain.recovery.candidate import LogRestorePoint, PlanOptions
 from etcd_dr.domain.recovery.planning.source_choice import (
@@ -80,14 +81,14 @@ def test_log_that_ends_at_the_newest_snapshot_adds_no_restore_point() -> None:
 
 
 def test_log_without_a_snapshot_has_no_restore_point() -> None:
-    assessment = Assessment("prod", at(90), "kubeadm", None, members=(), quorum=QuorumStatus.LOST_FOR_GOOD, reason="")
+    assessment = Assessment("prod", at(90), KUBEADM, None, members=(), quorum=QuorumStatus.LOST_FOR_GOOD, reason="")
     log = ChangeLog.of([segment(revisions=(101, 110), seconds=(0, 60))])
 
     assert select_log_restore_point(assessment, catalog_of(), log, PlanOptions()) is None
 
 
 def test_log_is_replayed_onto_the_newest_verified_snapshot_by_default() -> None:
-    assessment = Assessment("prod", at(90), "kubeadm", None, members=(), quorum=QuorumStatus.LOST_FOR_GOOD, reason="")
+    assessment = Assessment("prod", at(90), KUBEADM, None, members=(), quorum=QuorumStatus.LOST_FOR_GOOD, reason="")
     unverified = snapshot(at(30), revision=105, state="unverified")
     log = ChangeLog.of([segment(revisions=(101, 110), seconds=(0, 60))])
 
@@ -174,7 +175,7 @@ def test_replay_changes_the_expected_revision_size_and_hash() -> None:
     assert (replayed.revision, replayed.plain_size_bytes, replayed.hash_kv) == (110, 4596, None)
 
 
-SERVING = Assessment("prod", at(90), "kubeadm", 0x9E2FA4CF38D7116F, members=(), quorum=QuorumStatus.HELD, reason="")
+SERVING = Assessment("prod", at(90), KUBEADM, 0x9E2FA4CF38D7116F, members=(), quorum=QuorumStatus.HELD, reason="")
 
 
 def test_rollback_of_an_intact_cluster_does_not_use_the_end_of_the_log() -> None:

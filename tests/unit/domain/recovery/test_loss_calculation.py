@@ -12,6 +12,7 @@ from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.members.observation import NOT_PROBED, ClockReading, ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.platforms import KUBEADM, get_platform
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     MemberAssessment,
@@ -98,7 +99,7 @@ def failed_cluster(*members: MemberAssessment) -> Assessment:
     return Assessment(
         cluster="prod",
         assessed_at=at("12:00"),
-        platform="kubeadm",
+        platform=KUBEADM,
         cluster_id=CLUSTER_ID,
         known_cluster_ids=(CLUSTER_ID,),
         members=members,
@@ -253,10 +254,10 @@ def test_newer_data_directory_has_diverged_only_if_its_revision_is_lower(revisio
     assert shares_history(failed_cluster(cp1), cp1, snapshot_at("11:00")) is is_shared
 
 
-@pytest.mark.parametrize(("platform", "is_shared"), [("kubeadm", False), ("talos", True)])
+@pytest.mark.parametrize(("platform", "is_shared"), [("static-pod", False), ("talos", True)])
 def test_different_cluster_id_indicates_divergence_except_on_talos(platform: str, is_shared: bool) -> None:
     cp1 = member()
-    cluster = replace(failed_cluster(cp1), platform=platform)
+    cluster = replace(failed_cluster(cp1), platform=get_platform(platform))
 
     assert shares_history(cluster, cp1, snapshot_at("11:00", cluster_id=OTHER_CLUSTER_ID)) is is_shared
 

@@ -13,6 +13,7 @@ from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery.assessment import (
     AssessmentInput,
     MemberAssessment,
@@ -53,7 +54,7 @@ def stopped_node(
 
 
 def member_table(observation: Observation, *inspections: NodeInspection, **input_fields: Any) -> MemberTable:
-    inputs = AssessmentInput("prod", "local", START_TIME, observation, inspections, **input_fields)
+    inputs = AssessmentInput("prod", get_platform("local"), START_TIME, observation, inspections, **input_fields)
     return build_member_table(inputs, ClusterView.of(observation), cluster_id=CLUSTER_ID)
 
 

@@ -8,6 +8,7 @@ import pytest
 
 from etcd_dr.domain.cluster import compute_cluster_id, compute_member_id, format_etcd_id
 from etcd_dr.domain.members.observation import Observation, ProbeResult
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery.assessment import AssessmentInput
 from etcd_dr.domain.recovery.candidate import LogRestorePoint
 from etcd_dr.domain.recovery.inspection.assessor import assess
@@ -48,7 +49,11 @@ def planned_steps(
     restore_point: LogRestorePoint | None = None,
 ) -> StepList:
     steps = StepList(
-        assess(AssessmentInput("prod", "local", START_TIME, Observation(START_TIME, ()), (), ProbeResult(catalog_of())))
+        assess(
+            AssessmentInput(
+                "prod", get_platform("local"), START_TIME, Observation(START_TIME, ()), (), ProbeResult(catalog_of())
+            )
+        )
     )
     expected = ExpectedCluster(token="", cluster_id="2", members=() if restore_point else (MEMBER,))
     revisions = {"bump_revision": 2_000_000, "lowest_revision": 51}

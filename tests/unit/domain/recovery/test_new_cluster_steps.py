@@ -24,6 +24,7 @@ from etcd_dr.domain.kubeadm.new_cluster import plan_new_cluster
 from etcd_dr.domain.kubeadm.steps import AwaitApiServer, AwaitNodes, RestartKubelet, VerifyKubernetes
 from etcd_dr.domain.members.observation import NOT_PROBED
 from etcd_dr.domain.nodes.disk_space import restored_size_bytes
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import (
@@ -403,7 +404,7 @@ def test_late_node_receives_its_data_after_etcd_has_stopped() -> None:
 
 
 def test_source_is_not_uploaded_to_local_members() -> None:
-    assert steps_of(generic_plan(replace(WIPED_CLUSTER, platform="local")), steps.UploadSource) == []
+    assert steps_of(generic_plan(replace(WIPED_CLUSTER, platform=get_platform("local"))), steps.UploadSource) == []
 
 
 def test_restore_of_a_serving_cluster_takes_a_safety_snapshot() -> None:

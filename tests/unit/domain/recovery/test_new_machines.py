@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from builders.planning import ALL_MEMBERS, PlanningHarness
-from etcd_dr.domain.kubeadm.planning import JOIN_EFFECT, KubeadmNewCluster
+from etcd_dr.domain.kubeadm.planning import JOIN_EFFECT, StaticPodPlanning
 from etcd_dr.domain.kubeadm.steps import CheckMachines, JoinControlPlane
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
@@ -85,7 +85,7 @@ def test_does_not_warn_if_the_keys_are_stored() -> None:
     files = control_plane_files_facts(*(f"cp1/etc/kubernetes/pki/{name}" for name in IDENTITY_FILES))
     situation = with_newest_manifest(observe_situation(replace_machines(*ALL_MEMBERS)), control_plane_files=files)
 
-    assert KubeadmNewCluster().restore_warnings(situation, situation.snapshots[-1]) == ()
+    assert StaticPodPlanning().restore_warnings(situation, situation.snapshots[-1]) == ()
 
 
 def test_a_new_machine_with_data_blocks_every_method() -> None:

@@ -9,8 +9,8 @@ from builders.planner_input import (
     steps_of,
 )
 from etcd_dr.domain.kubeadm.kubernetes_plan import start_first_api_server
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.planning.platform import PlanningRules
 from etcd_dr.domain.recovery.planning.step_list import StepList, insert_steps
 
 
@@ -33,7 +33,7 @@ def test_assigns_an_instruction_that_contains_a_colon_to_its_node() -> None:
 
 @pytest.mark.parametrize(("platform", "uses_given_reason"), [("static-pod", True), ("talos", False)])
 def test_compaction_keeps_its_own_explanation_on_talos(platform: str, uses_given_reason: bool) -> None:
-    plan = PlanningRules.for_platform(platform).step_list(cluster_with_quorum(platform=platform))
+    plan = get_platform(platform).planning.step_list(cluster_with_quorum(platform=platform))
 
     plan.free_space(plan.assessment.members, why="the database is full")
 

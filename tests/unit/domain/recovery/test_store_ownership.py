@@ -9,6 +9,7 @@ import pytest
 
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.members.observation import NOT_PROBED, ProbeResult
+from etcd_dr.domain.platforms import KUBEADM
 from etcd_dr.domain.recovery.assessment import AssessmentInput, NodeInspection, StoreOwnership
 from etcd_dr.domain.recovery.inspection.store_ownership import evaluate_store_ownership, find_unrelated_cluster_ids
 from etcd_dr.domain.snapshots.catalog import StoreCatalog
@@ -38,7 +39,7 @@ def node(name="cp1", *, is_new=False, **data):
 
 
 def observed(*nodes, catalog=None, observation=NO_RESPONSES, **fields):
-    return AssessmentInput("prod", "kubeadm", START_TIME, observation, nodes, ProbeResult(catalog or store()), **fields)
+    return AssessmentInput("prod", KUBEADM, START_TIME, observation, nodes, ProbeResult(catalog or store()), **fields)
 
 
 def is_foreign(*nodes, **fields):

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from builders.planning import PlanningHarness
+from etcd_dr.domain.platforms import KUBEADM
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, PlanOptions
 from etcd_dr.domain.recovery.planning.source_choice import SurvivorChoice, choose_survivor, unreadable_member_notes
@@ -44,7 +45,7 @@ def choose(*members: MemberAssessment, requested: str = "", data_conflict: str =
     assessment = Assessment(
         cluster="prod",
         assessed_at=START_TIME,
-        platform="kubeadm",
+        platform=KUBEADM,
         cluster_id=None,
         members=members,
         quorum=QuorumStatus.LOST_FOR_GOOD,

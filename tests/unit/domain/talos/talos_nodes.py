@@ -10,6 +10,7 @@ from typing import Any
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.members.observation import NOT_PROBED, Observation, ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.platforms import TALOS
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     AssessmentInput,
@@ -88,7 +89,7 @@ def assess_nodes(*inspections: NodeInspection, statements: Mapping[str, UserDecl
     no_responses = Observation(START_TIME, ())
     return assess(
         AssessmentInput(
-            "prod", "talos", START_TIME, no_responses, inspections, ProbeResult(CATALOG), declarations=statements or {}
+            "prod", TALOS, START_TIME, no_responses, inspections, ProbeResult(CATALOG), declarations=statements or {}
         )
     )
 

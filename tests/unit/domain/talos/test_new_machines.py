@@ -11,6 +11,7 @@ import pytest
 from builders.planning_result import assert_step_order
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.members.observation import Observation, ProbeResult
+from etcd_dr.domain.platforms import TALOS
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     AssessmentInput,
@@ -97,7 +98,7 @@ def assess_with(
     catalog = ProbeResult(catalog_of(snapshot.with_records(manifest=snapshot.manifest.replace(topology=topology))))
     no_responses = Observation(START_TIME, ())
     return assess(
-        AssessmentInput("prod", "talos", START_TIME, no_responses, inspections, catalog, declarations=statements or {})
+        AssessmentInput("prod", TALOS, START_TIME, no_responses, inspections, catalog, declarations=statements or {})
     )
 
 

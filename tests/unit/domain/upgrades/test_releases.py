@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.bundled_etcd import format_releases_with
 from etcd_dr.domain.nodes.etcd import SettingsBySource
 from etcd_dr.domain.nodes.releases import (
@@ -16,11 +15,12 @@ from etcd_dr.domain.nodes.releases import (
     parse_upgrade_target,
 )
 from etcd_dr.domain.nodes.removed_settings import REMOVED_SETTINGS, find_removed_settings, serves_v2
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.errors import UsageError
 
 
 def parse_target(text: str, platform: str = "") -> UpgradeTarget:
-    return parse_upgrade_target(text, platform=load_advice(platform))
+    return parse_upgrade_target(text, platform=get_platform(platform).advice)
 
 
 @pytest.mark.parametrize("platform", ["", "local", "systemd", "static-pod", "talos"])

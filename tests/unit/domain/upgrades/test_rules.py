@@ -20,9 +20,9 @@ from etcd_dr.domain.health.findings.rule import Rule
 from etcd_dr.domain.health.upgrade_facts import SETTINGS, MemberUpgradeFacts, RollbackSnapshot, UpgradeFacts
 from etcd_dr.domain.members.member_records import DATABASE, LOG, RAFT_SNAPSHOT, MemberRecords, RaftSnapshot, V2Request
 from etcd_dr.domain.members.observation import Observation, ProbeResult
-from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.etcd import SettingsBySource
 from etcd_dr.domain.nodes.releases import UpgradeTarget, parse_upgrade_target
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.snapshots.manifest import Manifest, MisrecordedEntry
 from etcd_dr.domain.stored_membership import RaftMembers
 from etcd_dr.domain.upgrades.report import OutlookVerdict, UpgradeReport, survey_next_minor
@@ -94,10 +94,10 @@ def upgrade(
         MemberUpgradeFacts("m3", member_id("m3"), version),
     ]
     facts = UpgradeFacts(
-        parse_upgrade_target(to, platform=load_advice(platform)),
+        parse_upgrade_target(to, platform=get_platform(platform).advice),
         version,
         members,
-        load_advice(platform),
+        get_platform(platform).advice,
         requested_version=to,
         rollback_snapshot=rollback_snapshot(),
         has_store=True,

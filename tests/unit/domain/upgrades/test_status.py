@@ -13,8 +13,8 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.upgrade_facts import PROGRAM_LABEL_PREFIX, RollbackSnapshot, find_rollback_snapshot
 from etcd_dr.domain.members.observation import Observation, ProbeResult
-from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.releases import MinorVersion, parse_minor
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.upgrades.inspection import UpgradeInspection
 from etcd_dr.domain.upgrades.status import (
@@ -325,7 +325,13 @@ class Rollback:
             self.members, self.stage, self.old, max(servers, default=None), max(clusters, default=None)
         )
         facts = RollbackFacts(
-            progress, self.target, load_advice("systemd"), START_TIME, rollback_snapshot, self.downgrade_error, 1000
+            progress,
+            self.target,
+            get_platform("systemd").advice,
+            START_TIME,
+            rollback_snapshot,
+            self.downgrade_error,
+            1000,
         )
         return {path.name: path for path in evaluate_rollback_paths(facts)}
 
@@ -439,7 +445,9 @@ def test_snapshot_of_a_kubeadm_cluster_is_restored_with_one_command() -> None:
     progress = UpgradeProgress(three_members(V36), UpgradeStage.SETTLED, V35, V36, V36)
     snapshot = replace(ROLLBACK_SNAPSHOT, kubernetes_versions=("1.33.4",))
 
-    *_, path = evaluate_rollback_paths(RollbackFacts(progress, V35, load_advice("static-pod"), START_TIME, snapshot))
+    *_, path = evaluate_rollback_paths(
+        RollbackFacts(progress, V35, get_platform("static-pod").advice, START_TIME, snapshot)
+    )
 
     [step] = path.steps
     assert step.endswith("etcd-dr restore s --allow-data-loss --match-snapshot-version")

@@ -8,14 +8,15 @@ from typing import get_args
 
 import pytest
 
-from etcd_dr.domain.platforms import PLATFORM_PACKAGES
+from etcd_dr.domain.platforms import PLATFORMS
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.ports.control_plane import FencingNode, KubeletNode
 from etcd_dr.ports.kubeadm import KubeadmNode
 from etcd_dr.ports.pods import Volumes
+from etcd_dr.workflows.platforms import platform_steps
 from etcd_dr.workflows.recovery.steps.handlers import step_handlers
-from etcd_dr.workflows.recovery.steps.platform import PlatformSteps, StepHandler
+from etcd_dr.workflows.recovery.steps.platform import StepHandler
 
 
 def subclasses_of(base: type[steps.PlanStep]) -> set[type[steps.PlanStep]]:
@@ -23,7 +24,6 @@ def subclasses_of(base: type[steps.PlanStep]) -> set[type[steps.PlanStep]]:
 
 
 STEP_TYPES = {step_type for step_type in subclasses_of(steps.PlanStep) if "kind" in step_type.model_fields}
-PLATFORMS = ("", *PLATFORM_PACKAGES)
 HANDLERS = list(dict.fromkeys(handler for platform in PLATFORMS for handler in step_handlers(platform).values()))
 PROTOCOLS_BY_ACCESSOR = {
     "fencing_node": FencingNode,
@@ -79,7 +79,7 @@ def test_changes_to_a_node_can_be_undone(platform: str, step_type: type[steps.Pl
 
 @pytest.mark.parametrize("platform", PLATFORMS)
 def test_override_requires_the_same_protocol_as_the_usual_handler(platform: str) -> None:
-    for override in PlatformSteps.for_platform(platform).overrides:
+    for override in platform_steps(platform).overrides:
         assert override.requires is step_handlers("")[override.step_type].requires
 
 

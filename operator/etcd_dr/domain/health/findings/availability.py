@@ -16,12 +16,12 @@ from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.faults import FAULTS, describe_fault
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.disk import nospace_hint
-from etcd_dr.domain.health.findings.platform import PlatformFindings
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.members.cluster_view import active_alarms, local_faults, status_of
 from etcd_dr.domain.members.observation import EndpointObservation, increase
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, count_responses, may_be_electing
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint
 
@@ -325,7 +325,7 @@ def unexpected_id(check: ClusterCheck) -> Iterator[RuleMatch]:
     if facts is None or cluster_id is None:
         return
     known_ids = facts.marker_cluster_ids
-    if known_ids and not PlatformFindings.for_platform(check.platform).is_recorded_cluster(check, facts):
+    if known_ids and not get_platform(check.platform).findings.is_recorded_cluster(check, facts):
         yield RuleMatch(
             "the cluster ID differs from the cluster ID recorded in the store",
             hint(

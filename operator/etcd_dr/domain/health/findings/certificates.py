@@ -17,13 +17,13 @@ from etcd_dr.domain.findings import FindingCode, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.platform import PlatformFindings
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
 from etcd_dr.domain.members.observation import Certificate, CertificateRole, Observation
 from etcd_dr.domain.nodes.certificate_chains import is_trusted
 from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
 from etcd_dr.domain.nodes.tls_use import CA_FLAGS, unopened_files, unverified_files, uses_tls
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.text import format_count, format_duration
 from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.hints import ShellCommand, hint
@@ -157,7 +157,7 @@ def _expiry_thresholds(check: ClusterCheck, certificate: Certificate) -> tuple[t
     if certificate.role is CertificateRole.CA:
         warning = thresholds.ca_warning_days
         critical = thresholds.ca_critical_days
-    share = PlatformFindings.for_platform(check.platform).expiry_warning_share(
+    share = get_platform(check.platform).findings.expiry_warning_share(
         certificate, thresholds.certificate_lifetime_share
     )
     max_warning_days = share * (certificate.lifetime / _DAY)
@@ -216,9 +216,9 @@ def file_validity(observation: HostsObservation, node: NodeReport) -> Iterator[R
             and not is_not_yet_valid
         ):
             continue
-        if PlatformFindings.for_platform(observation.platform).is_rotated_automatically(
-            certificate
-        ) and remaining >= timedelta(0):
+        if get_platform(observation.platform).findings.is_rotated_automatically(certificate) and remaining >= timedelta(
+            0
+        ):
             continue
         if is_not_yet_valid:
             problem = f"is not valid before {certificate.not_before:%Y-%m-%d %H:%M} UTC"

@@ -27,7 +27,6 @@ from etcd_dr.domain.health.findings import (
     store,
     upgrades,
 )
-from etcd_dr.domain.health.findings.platform import PlatformFindings
 from etcd_dr.domain.health.findings.registry import RuleRegistry, rules_in
 from etcd_dr.domain.health.findings.rule import Rule
 from etcd_dr.domain.health.log_causes import CAUSES
@@ -35,12 +34,12 @@ from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.health.report import HealthReport, member_rows
 from etcd_dr.domain.health.upgrade_facts import UpgradeFacts
 from etcd_dr.domain.members.quorum import QuorumVerdict
-from etcd_dr.domain.platforms import PLATFORM_PACKAGES
+from etcd_dr.domain.platforms import PLATFORMS, get_platform
 from etcd_dr.domain.readiness.redundancy import evaluate_redundancy
 from etcd_dr.domain.readiness.verdict import Readiness, estimate_recovery_time, reprovision_status, select_reasons
 from etcd_dr.errors import AccessDenied
 
-_PLATFORMS = tuple(map(PlatformFindings.for_platform, PLATFORM_PACKAGES))
+_PLATFORMS = tuple(platform.findings for platform in PLATFORMS.values())
 
 
 def _collect_rules() -> Mapping[type, Sequence[Rule]]:
@@ -102,7 +101,7 @@ def evaluate(
     if isinstance(subject, UpgradeFacts | ReadinessFacts):
         return tuple(findings)
     if isinstance(subject, ControlPlaneObservation):
-        return worst_first(PlatformFindings.for_platform(subject.platform).merge_findings(subject, findings))
+        return worst_first(get_platform(subject.platform).findings.merge_findings(subject, findings))
     for platform in _PLATFORMS:
         findings = platform.adapt_health_findings(subject, findings)
     return worst_first(findings)

@@ -14,7 +14,6 @@ from etcd_dr.domain.health.findings.registry import RuleRegistry
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import NOT_PROBED, Certificate, ProbeResult
 from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
-from etcd_dr.domain.platforms import PlatformInterface
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,10 +25,8 @@ class EtcdSupervision:
     log_command: str
 
 
-class PlatformFindings(PlatformInterface):
+class PlatformFindings:
     """A platform's part in the findings, which `domain/<platform>/findings` implements."""
-
-    implemented_in = "domain.{platform}.findings"
 
     legacy_codes: ClassVar[tuple[FindingCode, ...]] = ()
     """The codes that no rule reports, but that `doctor --explain` accepts."""

@@ -22,7 +22,7 @@ from etcd_dr.domain.health.findings import copies, member_files, rule, store
 from etcd_dr.domain.health.findings.rule import Rule, RuleMatch
 from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.members.quorum import QuorumVerdict
-from etcd_dr.domain.nodes.advice import load_advice
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.readiness.dry_runs import unresolved_failure, valid_passes
 from etcd_dr.domain.readiness.ownership import MISMATCH_HINT
 from etcd_dr.domain.readiness.redundancy import SnapshotPresence, evaluate_redundancy
@@ -648,7 +648,7 @@ def stored_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]
 def _lacks_node_files(facts: ReadinessFacts, source: Snapshot) -> bool:
     """Return whether `control_plane_files` would help. Another check covers Talos' machine configurations."""
     is_standalone = source.expects is not None and source.expects.is_kubernetes is False
-    is_workload = load_advice(facts.settings.platform).runs_inside_kubernetes
+    is_workload = get_platform(facts.settings.platform).advice.runs_inside_kubernetes
     return not is_standalone and not is_workload and source.summary.source_kind != "talos"
 
 

@@ -22,7 +22,6 @@ from etcd_dr.domain.health.address_advice import (
 )
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.platform import PlatformFindings
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.health.log_causes import (
     CAUSES,
@@ -35,6 +34,7 @@ from etcd_dr.domain.members.observation import to_remote_time
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.lost_addresses import find_lost_addresses
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.hints import ShellCommand, fill_hint, hint
 
@@ -169,7 +169,7 @@ _MIN_REPORTED_RESTARTS = 3
     ),
 )
 def etcd_down(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
-    supervision = PlatformFindings.for_platform(observation.platform).etcd_supervision(node)
+    supervision = get_platform(observation.platform).findings.etcd_supervision(node)
     if node.is_running is None or not supervision.should_run:
         return
     attempts = node.restart_count

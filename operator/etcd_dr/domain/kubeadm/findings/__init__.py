@@ -38,6 +38,3 @@ class StaticPodFindings(KubeadmControlPlaneFindings):
             is_restarting=container is not None and not container.is_running,
             log_command="tail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log",
         )
-
-
-IMPLEMENTATION = StaticPodFindings()

@@ -36,6 +36,3 @@ class StatefulSetFindings(PlatformFindings):
         if isinstance(observation, HostsObservation) and (report := inspected_statefulset(observation.nodes)):
             return list(adapt_to_pods([*node_findings, *observation.health], report, observation.nodes))
         return super().merge_findings(observation, node_findings)
-
-
-IMPLEMENTATION = StatefulSetFindings()

@@ -20,11 +20,10 @@ from etcd_dr.domain.nodes.environment import ENCRYPTION_FLAG_REMOVED, ENCRYPTION
 from etcd_dr.domain.nodes.kubelet_crashes import crash_hint
 from etcd_dr.domain.nodes.report import HostCertificate, NodeReport, UnmetNeeds
 from etcd_dr.domain.nodes.tls_use import CA_FLAGS, CLIENT_FILES, PEER_FILES, unopened_files, unverified_files
-from etcd_dr.domain.platforms import PLATFORM_PACKAGES
+from etcd_dr.domain.platforms import PLATFORMS, get_platform
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.checks.needs import Needs
-from etcd_dr.domain.recovery.checks.platform import CheckRules
 from etcd_dr.domain.recovery.checks.version_advice import VERSION_DIFFERS
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.workloads.impact import DATA_DESTRUCTION_CHECK
@@ -54,7 +53,7 @@ _ISSUED_BY_CA = {**CA_FLAGS, "cert-file": "etcd-cafile"}
 def ignorable_checks() -> frozenset[str]:
     """Return the values of `--ignore-check`. They are the same on every platform."""
     shared = frozenset({_PROGRAMS, _READ_ONLY, _IMAGES, ETCD_SETTINGS, DATA_DESTRUCTION_CHECK, V2_KEYS})
-    platform_rules = map(CheckRules.for_platform, PLATFORM_PACKAGES)
+    platform_rules = (platform.checks for platform in PLATFORMS.values())
     return shared.union(
         _UNREADABLE_DATA,
         *_CODES_BY_REPAIR.values(),
@@ -88,7 +87,7 @@ def check_environment(plan: Plan, differences: Iterable[EnvironmentDifference] |
     for difference in plan.surroundings if differences is None else differences:
         if difference.hinders:
             is_fatal = plan.method is RecoveryMethod.RESTORE and difference.code in _UNREADABLE_DATA
-            is_fatal |= difference.code in CheckRules.for_platform(plan.platform).blocking_differences
+            is_fatal |= difference.code in get_platform(plan.platform).checks.blocking_differences
             severity = Severity.CRITICAL if is_fatal else Severity.WARNING
             advice = difference.before or difference.after
             yield with_override(Finding(difference.code, severity, difference.summary, advice), plan)
@@ -130,7 +129,7 @@ def check_findings(
     plan: Plan, node: NodeReport, needs: Needs, findings: Iterable[Finding], *, now: datetime
 ) -> Iterator[Finding]:
     """Yield the `doctor` findings on a node that concern the plan. Those that block the plan are critical."""
-    rules = CheckRules.for_platform(plan.platform)
+    rules = get_platform(plan.platform).checks
     node_steps = [step for step in plan.steps if step.node == node.name]
     for finding in findings:
         if finding.member in (None, node.name) and finding.code in needs.findings:

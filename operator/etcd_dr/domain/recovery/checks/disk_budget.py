@@ -12,9 +12,9 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from types import UnionType
 
-from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.disk_space import WAL_BYTES, restored_size_bytes
 from etcd_dr.domain.nodes.report import DiskSpace, NodeReport
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.plan import Plan
 
@@ -178,7 +178,7 @@ class _Forecast:
         self._end = max((step.phase for step in plan.steps), default=0)
         self._source_bytes = (plan.source.plain_size_bytes or 0) if plan.source is not None else 0
         self._current_bytes = preflight.database_bytes or self._source_bytes
-        self._uses_local_files = load_advice(plan.platform).uses_local_files
+        self._uses_local_files = get_platform(plan.platform).advice.uses_local_files
 
     def workspace_users(self) -> Iterator[DiskUser]:
         held = self._observation

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 
 from etcd_dr.domain.findings import Finding
-from etcd_dr.domain.platforms import PlatformInterface
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.checks.needs import STEP_NEEDS, Needs
 from etcd_dr.domain.recovery.plan import Plan
 
 
-class CheckRules(PlatformInterface):
+class CheckRules:
     """The default rules, which cover the shared steps.
 
     Attributes:
@@ -20,8 +20,6 @@ class CheckRules(PlatformInterface):
         blocking_checks: The codes of the platform's other checks that block a plan, unless the user ignores them.
         warning_checks: The codes of the platform's checks that never block, but are shown before the confirmation.
     """
-
-    implemented_in = "domain.{platform}.checks"
 
     needs_by_type: Mapping[type[steps.PlanStep], Needs] = STEP_NEEDS
     blocking_differences: frozenset[str] = frozenset()
@@ -56,7 +54,7 @@ class CheckRules(PlatformInterface):
 
 
 def step_needs(step: steps.PlanStep, platform: str) -> Needs:
-    rules = CheckRules.for_platform(platform)
+    rules = get_platform(platform).checks
     return rules.needs_of(step) if type(step) in rules.needs_by_type else Needs()
 
 

@@ -16,7 +16,6 @@ from etcd_dr.domain.cluster import parse_etcd_id
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.members.observation import to_remote_time
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
-from etcd_dr.domain.recovery.inspection.platform import AssessmentRules
 from etcd_dr.domain.snapshots.ordering import is_time_upper_bound
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -143,7 +142,7 @@ def shares_history(assessment: Assessment, member: MemberAssessment, snapshot: S
         return False
     if member.revision < revision_of(snapshot) and _was_created_after(member, snapshot):
         return False
-    cluster_id = AssessmentRules.for_platform(assessment.platform).etcd_cluster_id(member)
+    cluster_id = assessment.platform.inspection.etcd_cluster_id(member)
     position = _HistoryPosition(cluster_id, member.revision, member.applied_index)
     return _can_share_history(assessment, position, _HistoryPosition.of_snapshot(snapshot))
 
@@ -153,7 +152,7 @@ def was_taken_from(assessment: Assessment, member: MemberAssessment, snapshot: S
 
     The cluster ID alone is not enough, because a second restore with the same options has the same ID.
     """
-    cluster_id = AssessmentRules.for_platform(assessment.platform).etcd_cluster_id(member)
+    cluster_id = assessment.platform.inspection.etcd_cluster_id(member)
     if snapshot.summary.is_imported or snapshot.summary.external_file is not None or cluster_id is None:
         return False
     has_creation_time = member.data is not None and member.data.created_at is not None

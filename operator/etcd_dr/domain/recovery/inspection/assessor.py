@@ -39,7 +39,6 @@ from etcd_dr.domain.recovery.inspection.notes import (
     future_time_notes,
     leftover_notes,
 )
-from etcd_dr.domain.recovery.inspection.platform import AssessmentRules
 from etcd_dr.domain.recovery.inspection.quorum_status import QuorumAssessment, assess_quorum
 from etcd_dr.domain.recovery.inspection.regressions import (
     describe_hidden_data,
@@ -65,7 +64,6 @@ class _IdentifiedCluster:
     """
 
     inputs: AssessmentInput
-    rules: AssessmentRules
     view: ClusterView
     cluster_id: int | None
     id_mismatch: str
@@ -108,7 +106,7 @@ def _without_modification_time(inspection: NodeInspection) -> NodeInspection:
 
 
 def _identify_cluster(inputs: AssessmentInput) -> _IdentifiedCluster:
-    rules = AssessmentRules.for_platform(inputs.platform)
+    rules = inputs.platform.inspection
     view = _build_view(inputs)
     cluster_id, id_mismatch = _determine_cluster_id(inputs, view)
     table = build_member_table(inputs, view, cluster_id=cluster_id)
@@ -125,7 +123,6 @@ def _identify_cluster(inputs: AssessmentInput) -> _IdentifiedCluster:
     rows = tuple(rules.prepare_member(row, declarations) for row in table.rows)
     return _IdentifiedCluster(
         inputs=replace(inputs, declarations=declarations),
-        rules=rules,
         view=view,
         cluster_id=cluster_id,
         id_mismatch=id_mismatch,
@@ -301,7 +298,7 @@ def _build_assessment(
         diagnostic_steps=quorum.diagnostic_steps,
         etcd_version=_etcd_version(inputs, members),
         stored_control_plane=inputs.snapshots[-1].control_plane if inputs.snapshots else None,
-        split_brain_problem=cluster.rules.detect_split_brain(members),
+        split_brain_problem=cluster.inputs.platform.inspection.detect_split_brain(members),
         highest_observed_revision=_highest_observed_revision(inputs, members),
         last_alive_at=inputs.at if evidence.has_quorum else _last_alive_at(inputs, members),
         notes=notes,
@@ -321,7 +318,7 @@ def _build_assessment(
         ),
         urgent_actions=(
             *_deleted_files_advice(members),
-            *cluster.rules.urgent_actions(members),
+            *cluster.inputs.platform.inspection.urgent_actions(members),
             *hidden_warnings(inputs.catalog.value, is_critical=True),
         ),
         server=next((m.launch.server for m in members if m.launch is not None and m.launch.server), inputs.server),

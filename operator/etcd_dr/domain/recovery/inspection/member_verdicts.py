@@ -77,7 +77,7 @@ class ClusterEvidence:
 
     @property
     def rules(self) -> AssessmentRules:
-        return AssessmentRules.for_platform(self.inputs.platform)
+        return self.inputs.platform.inspection
 
     def is_wiped(self, row: MemberAssessment, data: DataState) -> bool:
         """Return whether the data directory is empty or has only the files that etcd creates on an empty disk.

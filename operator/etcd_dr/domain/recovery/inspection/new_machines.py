@@ -6,10 +6,8 @@ be empty, and its name has to be free. The platform plans the setup of machines 
 
 from __future__ import annotations
 
-from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
-from etcd_dr.hints import combine_problems, hint
+from etcd_dr.hints import hint
 
 
 def machine_name(machine: MemberAssessment) -> str:
@@ -28,75 +26,49 @@ def lost_members(assessment: Assessment) -> list[MemberAssessment]:
     ]
 
 
-class NewMachineRules(PlatformInterface):
-    """Assigns and checks the new machines. A platform overrides the rules in `domain/<platform>/new_machines.py`."""
-
-    implemented_in = "domain.{platform}.new_machines"
-
-    def pair(self, assessment: Assessment) -> dict[str, str]:
-        """Pair the machines with the lost members by name, then by address, and the rest in order."""
-        unpaired = [member.name for member in lost_members(assessment)]
-        pairs = {}
-        for preferred in (machine_name, lambda machine: machine.name, lambda _: next(iter(unpaired), "")):
-            for machine in assessment.new_machines:
-                if machine.node not in pairs and (name := preferred(machine)) in unpaired:
-                    pairs[machine.node] = name
-                    unpaired.remove(name)
-        return {machine.node: pairs.get(machine.node, "") for machine in assessment.new_machines}
-
-    def obstacle(self, assessment: Assessment) -> str:
-        return combine_problems(self._machine_obstacle(assessment, machine) for machine in assessment.new_machines)
-
-    def not_blank_reason(self, node: NodeReport) -> str:
-        """Return the reason why a machine without etcd data does not count as blank, or an empty string."""
-        return node.not_blank_reason
-
-    def _machine_obstacle(self, assessment: Assessment, machine: MemberAssessment) -> str:
-        state = machine.report
-        if state is None:
-            failure = machine.node_state.failure
-            return f"cannot inspect the new machine {machine.node}" + (f": {failure.message}" if failure else "")
-        if state.etcd is None and not state.not_blank_reason:
-            return hint(
-                state.unknown_launch_message,
-                "Install etcd and its unit on the new machine, but do not start it.",
-                "For a Kubespray cluster, install only etcd's binary, kubeadm and the kubelet.",
-            )
-
-        if machine.is_live or machine.verdict not in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED):
-            reason = state.not_blank_reason or "it has etcd data"
-        else:
-            reason = self.not_blank_reason(state)
-        if reason:
-            return hint(
-                f"{machine.node} is not a blank machine: {reason}",
-                "Check the address. If the machine is a node of this cluster, do not specify it with --new-node.",
-                "etcd-dr never overwrites etcd data or a Kubernetes node, because they may belong to another cluster.",
-            )
-
-        name = machine_name(machine)
-        lost = lost_members(assessment)
-        if any(
-            member.member is not None and member.name == name and member not in lost for member in assessment.members
-        ):
-            return hint(
-                f"the new machine {machine.node} cannot be named {name}, because the old machine of that member responds",
-                "Shut down the old machine, or choose another name.",
-            )
-        if sum(machine_name(other) == name for other in assessment.new_machines) > 1:
-            return f"several new machines would be named {name}"
-        return ""
+def pair_by_name(assessment: Assessment) -> dict[str, str]:
+    """Pair the machines with the lost members by name, then by address, and the rest in order."""
+    unpaired = [member.name for member in lost_members(assessment)]
+    pairs = {}
+    for preferred in (machine_name, lambda machine: machine.name, lambda _: next(iter(unpaired), "")):
+        for machine in assessment.new_machines:
+            if machine.node not in pairs and (name := preferred(machine)) in unpaired:
+                pairs[machine.node] = name
+                unpaired.remove(name)
+    return {machine.node: pairs.get(machine.node, "") for machine in assessment.new_machines}
 
 
-def pair_machines(assessment: Assessment) -> dict[str, str]:
-    """Map the node of each new machine to the lost member that it replaces, or to an empty string."""
-    return _rules(assessment).pair(assessment)
+def machine_obstacle(assessment: Assessment, machine: MemberAssessment) -> str:
+    """Return the reason why no recovery method can use a new machine, or an empty string."""
+    state = machine.report
+    if state is None:
+        failure = machine.node_state.failure
+        return f"cannot inspect the new machine {machine.node}" + (f": {failure.message}" if failure else "")
+    if state.etcd is None and not state.not_blank_reason:
+        return hint(
+            state.unknown_launch_message,
+            "Install etcd and its unit on the new machine, but do not start it.",
+            "For a Kubespray cluster, install only etcd's binary, kubeadm and the kubelet.",
+        )
 
+    if machine.is_live or machine.verdict not in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED):
+        reason = state.not_blank_reason or "it has etcd data"
+    else:
+        reason = assessment.platform.inspection.not_blank_reason(state)
+    if reason:
+        return hint(
+            f"{machine.node} is not a blank machine: {reason}",
+            "Check the address. If the machine is a node of this cluster, do not specify it with --new-node.",
+            "etcd-dr never overwrites etcd data or a Kubernetes node, because they may belong to another cluster.",
+        )
 
-def new_machine_obstacle(assessment: Assessment) -> str:
-    """Return the reason why no recovery method can use the new machines, or an empty string."""
-    return _rules(assessment).obstacle(assessment)
-
-
-def _rules(assessment: Assessment) -> NewMachineRules:
-    return NewMachineRules.for_platform(assessment.platform)
+    name = machine_name(machine)
+    lost = lost_members(assessment)
+    if any(member.member is not None and member.name == name and member not in lost for member in assessment.members):
+        return hint(
+            f"the new machine {machine.node} cannot be named {name}, because the old machine of that member responds",
+            "Shut down the old machine, or choose another name.",
+        )
+    if sum(machine_name(other) == name for other in assessment.new_machines) > 1:
+        return f"several new machines would be named {name}"
+    return ""

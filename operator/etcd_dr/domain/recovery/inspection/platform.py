@@ -1,15 +1,16 @@
-"""The parts of an assessment that depend on the platform, which overrides them in `domain/<platform>/assessment.py`."""
+"""The parts of an assessment that depend on the platform (see `domain/<platform>/assessment.py`)."""
 
 from __future__ import annotations
 
 import shlex
+from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from typing import ClassVar
 
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.nodes.owners import OwningController
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     AssessmentInput,
@@ -18,22 +19,44 @@ from etcd_dr.domain.recovery.assessment import (
     UserDeclaration,
 )
 from etcd_dr.domain.recovery.inspection.kubernetes_layout import find_kubernetes_layout
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.domain.recovery.inspection.new_machines import machine_obstacle, pair_by_name
+from etcd_dr.hints import ShellCommand, combine_problems, hint
 
 
-class AssessmentRules(PlatformInterface):
-    """Interprets a platform's evidence. The defaults assume direct access to etcd, and a shell on each node."""
+class AssessmentRules(ABC):
+    """Interprets a platform's evidence about the members and the new machines."""
 
-    implemented_in = "domain.{platform}.assessment"
-
-    inspection_timeout_seconds: ClassVar[float] = 30.0
-    """The timeout for inspecting one node, including the login."""
     cluster_id_label: ClassVar[str] = "etcd cluster ID"
     """The display label for `Assessment.cluster_id`."""
     surviving_data_hint: ClassVar[str] = (
         "If a member still has the data, do not restore. See `etcd-dr docs recover-quorum`."
     )
     """The alternative to a restore, for a cluster that lacks data that the store has."""
+
+    @property
+    @abstractmethod
+    def inspection_timeout_seconds(self) -> float:
+        """The timeout for inspecting one node, including the login. A slower node counts as unreachable."""
+
+    @abstractmethod
+    def etcd_cluster_id(self, member: MemberAssessment) -> int | None:
+        """Return etcd's own cluster ID for the member's data, or None if it is unknown."""
+
+    @abstractmethod
+    def detect_later_bootstrap(self, inputs: AssessmentInput, data: DataState) -> str:
+        """Return any evidence that the platform bootstrapped the running cluster after `data` was created."""
+
+    @abstractmethod
+    def detect_split_brain(self, members: Sequence[MemberAssessment]) -> str:
+        """Return any evidence of two clusters that the members' cluster IDs do not reveal."""
+
+    @abstractmethod
+    def urgent_actions(self, members: Sequence[MemberAssessment]) -> tuple[str, ...]:
+        """Return the steps that keep the platform from causing further data loss before the recovery."""
+
+    @abstractmethod
+    def find_owners(self, assessment: Assessment) -> tuple[OwningController, ...]:
+        """Return the controllers that must be paused during a recovery."""
 
     def kubernetes_layout(self, inputs: AssessmentInput, rows: Sequence[MemberAssessment]) -> KubernetesLayout:
         """Return where the API servers run. `rows` are those of the member table."""
@@ -46,10 +69,6 @@ class AssessmentRules(PlatformInterface):
     def has_never_started(self, member: Member) -> bool:
         """Return whether an entry of the live member list shows that the member has never started."""
         return not member.name
-
-    def etcd_cluster_id(self, member: MemberAssessment) -> int | None:
-        """Return etcd's own cluster ID for the member's data, or None if it is unknown."""
-        return member.data_cluster_id
 
     def unconfigured_state(self, node: NodeReport) -> str:
         """If the machine is waiting for its configuration, return the words that complete "the machine is"."""
@@ -66,25 +85,42 @@ class AssessmentRules(PlatformInterface):
         """Return the advice for a member whose database exists, but could not be read."""
         return f"Stop etcd on {member.node}, then create the plan again."
 
-    def detect_later_bootstrap(self, inputs: AssessmentInput, data: DataState) -> str:
-        """Return any evidence that the platform bootstrapped the running cluster after `data` was created."""
-        return ""
-
-    def detect_split_brain(self, members: Sequence[MemberAssessment]) -> str:
-        """Return any evidence of two clusters that the members' cluster IDs do not reveal."""
-        return ""
-
-    def urgent_actions(self, members: Sequence[MemberAssessment]) -> tuple[str, ...]:
-        """Return the steps that keep the platform from causing further data loss before the recovery."""
-        return ()
-
     def format_command(self, assessment: Assessment, command: str, member: MemberAssessment) -> str:
         """Fill in the placeholders of a command from the platform's advice that concerns `member`."""
         return command
 
+    def pair_machines(self, assessment: Assessment) -> dict[str, str]:
+        """Map the node of each new machine to the lost member that it replaces, or to an empty string."""
+        return pair_by_name(assessment)
 
-def format_command(assessment: Assessment, command: str, member: MemberAssessment) -> str:
-    return AssessmentRules.for_platform(assessment.platform).format_command(assessment, command, member)
+    def new_machine_obstacle(self, assessment: Assessment) -> str:
+        """Return the reason why no recovery method can use the new machines, or an empty string."""
+        return combine_problems(machine_obstacle(assessment, machine) for machine in assessment.new_machines)
+
+    def not_blank_reason(self, node: NodeReport) -> str:
+        """Return the reason why a machine without etcd data does not count as blank, or an empty string."""
+        return node.not_blank_reason
+
+
+class ShellAssessmentRules(AssessmentRules):
+    """The rules for nodes with a shell, whose etcd reports its cluster ID and is bootstrapped only by the user."""
+
+    inspection_timeout_seconds = 30.0
+
+    def etcd_cluster_id(self, member: MemberAssessment) -> int | None:
+        return member.data_cluster_id
+
+    def detect_later_bootstrap(self, inputs: AssessmentInput, data: DataState) -> str:
+        return ""
+
+    def detect_split_brain(self, members: Sequence[MemberAssessment]) -> str:
+        return ""
+
+    def urgent_actions(self, members: Sequence[MemberAssessment]) -> tuple[str, ...]:
+        return ()
+
+    def find_owners(self, assessment: Assessment) -> tuple[OwningController, ...]:
+        return ()
 
 
 def choose_survivor_hint(holder: str) -> str:

@@ -53,7 +53,6 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
     RevisionRegression,
 )
-from etcd_dr.domain.recovery.inspection.platform import AssessmentRules
 from etcd_dr.domain.recovery.inspection.shared_history import compare_with_snapshot
 from etcd_dr.domain.recovery.inspection.store_ownership import observed_members
 from etcd_dr.domain.snapshots.live_loss import is_from_reset_cluster
@@ -360,7 +359,7 @@ def _regression_from_store(
         "does not "
         "restore it",
         new_revisions=_written_since_start(newest_member),
-        advice=hint(cause, AssessmentRules.for_platform(assessment.platform).surviving_data_hint),
+        advice=hint(cause, assessment.platform.inspection.surviving_data_hint),
         command=f"etcd-dr recover plan --allow-data-loss {flags}",
     )
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.discovery import hosts_of
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
@@ -96,7 +96,7 @@ def with_api_server_coverage(plan: Plan, assessment: Assessment, *, is_stacked: 
 
 
 def _access_hint(plan: Plan) -> str:
-    return _LIST_NODES_HINT if load_advice(plan.platform).accepts_new_nodes else ""
+    return _LIST_NODES_HINT if get_platform(plan.platform).advice.accepts_new_nodes else ""
 
 
 def _all_nodes(assessment: Assessment) -> list[NodeInspection]:

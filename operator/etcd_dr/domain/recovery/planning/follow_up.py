@@ -11,31 +11,28 @@ only that sentence.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
-from typing import ClassVar
+from collections.abc import Iterator, Mapping, Sequence, Set
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.nodes.advice import new_node_command
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
-from etcd_dr.domain.recovery.plan import API_SERVER
-from etcd_dr.domain.recovery.planning.new_cluster import NewClusterSpec, NewMembers, writers_by_node
+from etcd_dr.domain.recovery.planning.new_cluster import NewClusterSpec, NewMembers
 from etcd_dr.domain.recovery.planning.step_list import StepList
-from etcd_dr.domain.recovery.steps import AcceptClusterId, PlanStep
+from etcd_dr.domain.recovery.steps import AcceptClusterId
 from etcd_dr.hints import ShellCommand, fill_hint, hint
 
 RESTART_CLIENTS_TASK = (
     "Restart every etcd client. The revision was not bumped (--no-bump), so clients may see the same revision numbers "
     "again."
 )
-_EXCLUDED_NODE_HINT = hint(
+EXCLUDED_NODE_HINT = hint(
     "Keep etcd stopped on {names}, and run `etcd-dr restore` again when the node is reachable.",
     "{exclusion} Its data belongs to the old cluster.",
     "This command moves that data aside and adds the node to the new cluster:",
     ShellCommand("etcd-dr restore"),
 )
-_LOST_NODE_HINT = "Never start etcd with its old data on a lost machine (formerly {names})."
-_UNCONFIGURED_MEMBER_HINT = hint(
+LOST_NODE_HINT = "Never start etcd with its old data on a lost machine (formerly {names})."
+UNCONFIGURED_MEMBER_HINT = hint(
     "Keep etcd stopped on {names}, unless it serves another cluster.",
     "{exclusion} Its data belongs to the old cluster.",
     "If an excluded member still serves another cluster, such as the cluster that the snapshot came from, do not "
@@ -50,70 +47,7 @@ Following this advice must not endanger the member's data.
 """
 
 
-class FollowUpRules:
-    """The part of the planning interface that provides a platform's tasks.
-
-    `lost` has the names of excluded members that were declared lost. `replaced` has those that get a new machine.
-    """
-
-    machine_setup_hint: ClassVar[str] = "Install and configure etcd on the new machine, but do not start it."
-
-    def cleanup_tasks(self, steps: Sequence[PlanStep], recovery_id: str) -> Iterable[str]:
-        """Return the tasks that remove the settings that the steps leave on the nodes."""
-        return ()
-
-    def client_tasks(self, assessment: Assessment, new_cluster: NewClusterSpec) -> Iterable[str]:
-        """Return the tasks for the etcd clients that the recovery does not restart."""
-        membership = new_cluster.membership
-        controls_clients = membership.founder or writers_by_node(assessment, membership)
-        if not new_cluster.bump_revision:
-            yield RESTART_CLIENTS_TASK
-            if self.stores_kubernetes(assessment):
-                yield restart_kubelets_task(ShellCommand("timeout 60 systemctl restart kubelet"))
-        elif not controls_clients and not assessment.kubernetes.has_data:
-            yield (
-                "Check the clients that watch this etcd cluster. Their watches fail with 'required revision has been "
-                "compacted'. Restart any client that does not then read its keys again. See "
-                "`etcd-dr docs protect-other-clients/watchers`."
-            )
-
-    def stores_kubernetes(self, assessment: Assessment) -> bool:
-        if assessment.server is not None or assessment.kubernetes.has_data or assessment.kubernetes.separate_nodes:
-            return True
-        nodes = (member.report for member in assessment.members)
-        return any(node is not None and API_SERVER in node.writers for node in nodes)
-
-    def exclusion_hint(self, *, has_node: bool, is_lost: bool) -> str:
-        """Return the advice about an excluded member, as a template with `{names}` and `{exclusion}`."""
-        if not has_node:
-            return _UNCONFIGURED_MEMBER_HINT
-        return _LOST_NODE_HINT if is_lost else _EXCLUDED_NODE_HINT
-
-    def lost_node_tasks(
-        self, assessment: Assessment, membership: NewMembers, lost: Set[str], replaced: Set[str]
-    ) -> Iterable[str]:
-        """Return the tasks for the Kubernetes Nodes of the lost machines."""
-        return ()
-
-    def replacement_task(self, assessment: Assessment, lost: Sequence[str]) -> str:
-        return hint(
-            f"To restore fault tolerance, replace each lost machine ({', '.join(lost)}).",
-            self.machine_setup_hint,
-            "Then add the machine to the cluster:",
-            new_node_command(),
-        )
-
-    def old_data_tasks(self, assessment: Assessment, membership: NewMembers, replaced: Set[str]) -> Iterable[str]:
-        """Return the tasks that concern the data of the old cluster after a rebuild or a restore."""
-        return ()
-
-    def new_machine_tasks(self, assessment: Assessment, new_machines: Collection[str]) -> Iterable[str]:
-        if moved := [m.node for m in assessment.new_machines if m.id is None and m.node in new_machines]:
-            yield f"Add the new members ({', '.join(moved)}) to the endpoints of your etcd clients, including etcd-dr."
-
-
 def follow_up_tasks(
-    rules: FollowUpRules,
     plan: StepList,
     new_cluster: NewClusterSpec | None,
     *,
@@ -125,12 +59,13 @@ def follow_up_tasks(
     `new_cluster` is None if the recovery keeps the existing cluster. `new_machines` is `Plan.new_machines`.
     """
     assessment = plan.assessment
+    rules = assessment.platform.planning
     cluster = assessment.cluster
     replaced = set(new_machines.values())
     tasks: list[str] = []
     if new_cluster is not None:
         tasks += rules.client_tasks(assessment, new_cluster)
-        tasks += _excluded_member_tasks(rules, assessment, new_cluster.membership, replaced)
+        tasks += _excluded_member_tasks(assessment, new_cluster.membership, replaced)
         tasks += rules.old_data_tasks(assessment, new_cluster.membership, replaced)
     if new_machines:
         tasks += rules.new_machine_tasks(assessment, new_machines)
@@ -152,10 +87,9 @@ def follow_up_tasks(
     return tuple(tasks)
 
 
-def _excluded_member_tasks(
-    rules: FollowUpRules, assessment: Assessment, membership: NewMembers, replaced: Set[str]
-) -> Iterator[str]:
+def _excluded_member_tasks(assessment: Assessment, membership: NewMembers, replaced: Set[str]) -> Iterator[str]:
     """Yield advice about the members that are not part of the new cluster, and about replacing lost machines."""
+    rules = assessment.platform.planning
     lost = {m.name for m in assessment.members if m.verdict is MemberVerdict.SAID_LOST}
     # A member without a name never started, so there is no process to keep stopped. Its address may be a typo.
     nameless = {m.name for m in assessment.members if m.id is not None and m.name == format_etcd_id(m.id)}

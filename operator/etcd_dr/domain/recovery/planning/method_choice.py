@@ -9,7 +9,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     MemberAssessment,
@@ -190,7 +189,7 @@ def _has_quorum_error(assessment: Assessment, state: str, options: PlanOptions, 
     partial_restore = hint(
         "To restore only deleted keys, run:", ShellCommand(f"etcd-dr keys restore --prefix PREFIX {source}")
     )
-    if assessment.kubernetes.has_data or load_advice(assessment.platform).distribution:
+    if assessment.kubernetes.has_data or assessment.platform.advice.distribution:
         partial_restore = hint(
             "To restore only a deleted namespace, run:",
             ShellCommand(f"etcd-dr objects restore -n NAMESPACE {source}"),

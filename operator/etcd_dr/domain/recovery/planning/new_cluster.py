@@ -29,7 +29,6 @@ from urllib.parse import urlsplit
 from etcd_dr.domain.cluster import compute_cluster_id, compute_member_id, format_etcd_id, outgrows_default_quota
 from etcd_dr.domain.health.report import quota_bytes
 from etcd_dr.domain.members.observation import Observation
-from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.disk_space import restored_size_bytes
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
@@ -42,7 +41,7 @@ from etcd_dr.domain.recovery.candidate import (
     format_size_estimate,
 )
 from etcd_dr.domain.recovery.inspection.kubernetes_layout import separate_writers
-from etcd_dr.domain.recovery.inspection.new_machines import machine_name, pair_machines
+from etcd_dr.domain.recovery.inspection.new_machines import machine_name
 from etcd_dr.domain.recovery.plan import (
     ExpectedCluster,
     ExpectedMember,
@@ -132,7 +131,7 @@ def choose_new_members(assessment: Assessment) -> NewMembers:
         obstacle = _find_obstacle(assessment, members)
     else:
         obstacle = combine_problems(f"{name}: {reason}" for name, reason in excluded.items())
-    replaced = frozenset(pair_machines(assessment).values())
+    replaced = frozenset(assessment.platform.inspection.pair_machines(assessment).values())
     return NewMembers(tuple(members), excluded, Preconditions(obstacle), founder, tuple(blank), replaced)
 
 
@@ -322,7 +321,7 @@ def _is_fetched_after_stop(assessment: Assessment, spec: NewClusterSpec) -> bool
 
 
 def upload_source(plan: StepList, members: Sequence[NewMember]) -> None:
-    if not load_advice(plan.assessment.platform).uses_local_files:
+    if not plan.assessment.platform.advice.uses_local_files:
         plan.add_on_nodes(steps.UploadSource, [member.node for member in members])
 
 
@@ -364,7 +363,7 @@ def _required_local_bytes(assessment: Assessment, spec: NewClusterSpec) -> int:
     source_bytes = spec.source.plain_size_bytes or 0
     member_count = len(spec.membership.members)
     # The new data directories share one database file, unless etcd will run directly on these files.
-    shared_count = member_count - 1 if not load_advice(assessment.platform).uses_local_files else 0
+    shared_count = member_count - 1 if not assessment.platform.advice.uses_local_files else 0
     directory_bytes = (
         restored_size_bytes(source_bytes) * (member_count - shared_count) + restored_size_bytes(0) * shared_count
     )
@@ -505,7 +504,7 @@ def quota_increase_steps(
     usage = quota_usage.get(source.id) if source.id is not None else None
     if usage is None or usage.in_use_bytes < usage.quota_bytes:
         return ()
-    platform = load_advice(assessment.platform)
+    platform = assessment.platform.advice
     new_quota = -(-2 * usage.in_use_bytes // _GIB) * _GIB  # Twice the usage, rounded up to a multiple of 1 GiB.
     reload_hint = (
         hint("Then reload the settings:", ShellCommand(platform.reload_command)) if platform.reload_command else ""

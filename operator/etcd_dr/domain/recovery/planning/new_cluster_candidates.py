@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from etcd_dr.domain.clients.summary import MANUAL
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.health.leftovers import format_offers
-from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import (
     NO_PRECONDITIONS,
@@ -47,7 +46,6 @@ from etcd_dr.domain.recovery.data_loss.losses import (
     with_missing_data,
 )
 from etcd_dr.domain.recovery.data_loss.rebuild_loss import rebuild_loss
-from etcd_dr.domain.recovery.inspection.platform import format_command
 from etcd_dr.domain.recovery.inspection.regressions import find_newer_directories
 from etcd_dr.domain.recovery.planning.etcd_versions import (
     VersionCompatibility,
@@ -60,9 +58,7 @@ from etcd_dr.domain.recovery.planning.history_choice import (
     plausible_histories,
     require_choice,
 )
-from etcd_dr.domain.recovery.planning.new_cluster_rules import NewClusterRules
 from etcd_dr.domain.recovery.planning.past_failures import find_repeated_failure
-from etcd_dr.domain.recovery.planning.platform import PlanningRules
 from etcd_dr.domain.recovery.planning.situation import RecoverySituation
 from etcd_dr.domain.recovery.planning.source_choice import (
     SnapshotChoice,
@@ -137,7 +133,7 @@ def build_new_cluster_candidates(situation: RecoverySituation) -> NewClusterCand
             has_quorum=assessment.has_quorum,
         )
 
-    survivors = _rules(situation).choose_survivor(situation)
+    survivors = situation.assessment.platform.planning.choose_survivor(situation)
     restore = _restore_candidate(situation, choice, survivors)
     is_survivor_newer = _is_survivor_newer(assessment, survivors.survivor, choice)
     if (ambiguity := _find_ambiguity(situation, restore, choice)) is not None:
@@ -153,10 +149,6 @@ def build_new_cluster_candidates(situation: RecoverySituation) -> NewClusterCand
     )
 
 
-def _rules(situation: RecoverySituation) -> NewClusterRules:
-    return PlanningRules.for_platform(situation.assessment.platform).new_cluster
-
-
 def _check_preconditions(
     situation: RecoverySituation, compatibility: VersionCompatibility, *, source_bytes: int
 ) -> Preconditions:
@@ -164,7 +156,9 @@ def _check_preconditions(
     if situation.assessment.server is not None:
         return versions  # The distribution's own commands create the cluster.
     tools = check_restore_tools(situation.tools, compatibility, must_bump=not situation.options.no_bump)
-    return _rules(situation).check_preconditions(situation, versions=versions, tools=tools, source_bytes=source_bytes)
+    return situation.assessment.platform.planning.check_preconditions(
+        situation, versions=versions, tools=tools, source_bytes=source_bytes
+    )
 
 
 def _has_start_failed(situation: RecoverySituation) -> bool:
@@ -172,7 +166,7 @@ def _has_start_failed(situation: RecoverySituation) -> bool:
     assessment = situation.assessment
     if assessment.quorum is not QuorumStatus.MAY_RETURN or not situation.past_recoveries:
         return False
-    start = PlanningRules.for_platform(assessment.platform).start_candidate(situation)
+    start = assessment.platform.planning.start_candidate(situation)
     return bool(find_repeated_failure(start, assessment, situation.past_recoveries))
 
 
@@ -203,11 +197,11 @@ def _rebuild_candidate(
     else:
         old_cluster_preconditions = _check_old_cluster(assessment, allow_data_loss=False)
     if survivor is None:
-        stop_command = load_advice(assessment.platform).stop_etcd
+        stop_command = assessment.platform.advice.stop_etcd
         stop_instructions = (
             hint(
                 f"Stop etcd on {member.node}:",
-                ShellCommand(format_command(assessment, stop_command, member)),
+                ShellCommand(assessment.platform.inspection.format_command(assessment, stop_command, member)),
                 "Then create the plan again. This member may have newer data than any snapshot, but its data cannot "
                 "be read while etcd is running.",
             )
@@ -254,8 +248,8 @@ def _describe_lock_risk(
     situation: RecoverySituation, survivor: MemberAssessment, *, is_behind: bool
 ) -> tuple[str, ...]:
     """Warn if the survivor is known to lag, or may have stopped long before the other members."""
-    follow_up = PlanningRules.for_platform(situation.assessment.platform).follow_up
-    if (survivor.is_live and not is_behind) or follow_up.stores_kubernetes(situation.assessment):
+    rules = situation.assessment.platform.planning
+    if (survivor.is_live and not is_behind) or rules.stores_kubernetes(situation.assessment):
         return ()
     return (f"if {survivor.name} has missed a handover, a lock returns to its former holder. {MANUAL}",)
 
@@ -276,7 +270,7 @@ def _candidate_from_member(
     reasons: tuple[str, ...],
     loss: Loss,
 ) -> Candidate:
-    rules = _rules(situation)
+    rules = situation.assessment.platform.planning
     warnings = _flatten_nonempty(
         describe_unreadable_stores(situation.catalog.value),
         situation.assessment.comparison.problems,
@@ -342,7 +336,7 @@ def _diverged_rebuild_candidates(situation: RecoverySituation) -> Iterator[Candi
 def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, survivors: SurvivorChoice) -> Candidate:
     assessment = situation.assessment
     options = situation.options
-    rules = _rules(situation)
+    rules = situation.assessment.platform.planning
     snapshot = choice.snapshot
     is_rollback = isinstance(options.selector, AtTime | AtRevision | ById) or options.match_snapshot_version
     old_cluster_preconditions = _check_old_cluster(

@@ -31,7 +31,6 @@ from etcd_dr.domain.recovery.data_loss.histories import (
     existing_cluster_loss,
 )
 from etcd_dr.domain.recovery.data_loss.losses import describe_loss
-from etcd_dr.domain.recovery.inspection.new_machines import new_machine_obstacle, pair_machines
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin, extract_plan_facts
 from etcd_dr.domain.recovery.planning.distribution_steps import (
     ALARM_CAUSES,
@@ -43,7 +42,6 @@ from etcd_dr.domain.recovery.planning.method_order import sort_candidates
 from etcd_dr.domain.recovery.planning.new_cluster import NewClusterSpec
 from etcd_dr.domain.recovery.planning.new_cluster_candidates import NewClusterCandidates, build_new_cluster_candidates
 from etcd_dr.domain.recovery.planning.past_failures import find_repeated_failure
-from etcd_dr.domain.recovery.planning.platform import PlanningRules
 from etcd_dr.domain.recovery.planning.remaining_data import describe_remaining_data
 from etcd_dr.domain.recovery.planning.replacement import (
     is_stray_member,
@@ -81,7 +79,7 @@ def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:
     """
     assessment = situation.assessment
     options = situation.options
-    rules = PlanningRules.for_platform(assessment.platform)
+    rules = assessment.platform.planning
     new_cluster = build_new_cluster_candidates(situation)
     candidates = rules.existing_cluster_candidates(situation)
     candidates += [new_cluster.rebuild, *new_cluster.diverged_rebuilds, new_cluster.restore]
@@ -108,7 +106,7 @@ def _block_if_uncertain(candidate: Candidate, assessment: Assessment) -> Candida
     creates_cluster = candidate.method in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE)
     changes_members = candidate.method in (RecoveryMethod.START, RecoveryMethod.REPLACE)
     nodes = {effect.node for effect in candidate.effects} if changes_members else set()
-    obstacle = new_machine_obstacle(assessment) or combine_problems(
+    obstacle = assessment.platform.inspection.new_machine_obstacle(assessment) or combine_problems(
         state.uncertain_launch
         for member in assessment.members
         if (state := member.report) is not None
@@ -412,7 +410,7 @@ def build_plan(
     has_external_backups = any(s.summary.external_file is not None for s in situation.snapshots)
     is_store_foreign = assessment.store_ownership.is_foreign
     can_save = not (has_external_backups or is_store_foreign or has_only_backup)
-    rules = PlanningRules.for_platform(assessment.platform)
+    rules = assessment.platform.planning
     steps = rules.step_list(assessment, takes_snapshots=can_save and (new_cluster is not None or is_store_available))
     if assessment.server is not None and requires_node_changes(candidate):
         steps.add_manual_steps(candidate.manual_steps)
@@ -428,11 +426,15 @@ def build_plan(
         )
     planned_nodes = {step.node for step in steps}
     planned_nodes |= {node for step in steps if isinstance(step, PreflightStep) for node in step.affected_nodes}
-    new_machines = {node: lost for node, lost in pair_machines(assessment).items() if node in planned_nodes}
+    new_machines = {
+        node: lost
+        for node, lost in assessment.platform.inspection.pair_machines(assessment).items()
+        if node in planned_nodes
+    }
     plan = Plan(
         recovery_id=origin.recovery_id,
         cluster=assessment.cluster,
-        platform=assessment.platform,
+        platform=assessment.platform.name,
         made_at=origin.created_at,
         made_by=origin.created_by,
         tool_version=origin.tool_version,
@@ -449,15 +451,13 @@ def build_plan(
         afterwards=(
             *lost_files.manual_steps(_nodes_with_step(steps, RestoreControlPlaneFiles)),
             *_restart_advice(steps),
-            *rules.follow_up.cleanup_tasks(steps, origin.recovery_id),
+            *rules.cleanup_tasks(steps, origin.recovery_id),
             *_backup_advice(
                 has_external_backups=has_external_backups,
                 is_store_foreign=is_store_foreign,
                 is_manual=creates_cluster and new_cluster is None,
             ),
-            *follow_up_tasks(
-                rules.follow_up, steps, new_cluster, is_store_available=is_store_available, new_machines=new_machines
-            ),
+            *follow_up_tasks(steps, new_cluster, is_store_available=is_store_available, new_machines=new_machines),
         ),
         statements=dict(assessment.declarations),
         surroundings=tuple(v2_differences(assessment, next(reversed(situation.snapshots), None)))
@@ -534,7 +534,7 @@ def _define_new_cluster(
     return NewClusterSpec(
         source=source,
         membership=planned,
-        expected=PlanningRules.for_platform(assessment.platform).new_cluster.predict_cluster(situation, source, token),
+        expected=assessment.platform.planning.predict_cluster(situation, source, token),
         bump_revision=0 if no_bump else bump,
         lowest_revision=revision if no_bump else max(revision, highest or 0),
         etcdutl_minor=situation.rebuild_compatibility.minor,

@@ -19,7 +19,7 @@ from collections.abc import Iterator, Sequence
 from etcd_dr.domain.cluster import format_etcd_id, quorum_size
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.nodes.advice import load_advice, new_node_command
+from etcd_dr.domain.nodes.advice import new_node_command
 from etcd_dr.domain.nodes.disk_space import WAL_BYTES
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
@@ -37,7 +37,6 @@ from etcd_dr.domain.recovery.candidate import (
 from etcd_dr.domain.recovery.data_loss.histories import diverged_members, replacement_loss
 from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
 from etcd_dr.domain.recovery.inspection.new_machines import lost_members
-from etcd_dr.domain.recovery.inspection.platform import format_command
 from etcd_dr.domain.recovery.plan import api_server_nodes
 from etcd_dr.domain.recovery.planning.start_and_repair import await_members, initial_cluster_for_join
 from etcd_dr.domain.recovery.planning.step_list import StepList
@@ -187,7 +186,7 @@ def _describe_effect(member: MemberAssessment, database_bytes: int) -> str:
 def _manual_steps(assessment: Assessment, member: MemberAssessment) -> tuple[str, ...]:
     if not assessment.has_quorum or (member.node and member.report is not None):
         return ()
-    platform = load_advice(assessment.platform)
+    platform = assessment.platform.advice
     remove = (
         platform.remove_member(format_etcd_id(member.id))
         if member.id is not None
@@ -197,7 +196,7 @@ def _manual_steps(assessment: Assessment, member: MemberAssessment) -> tuple[str
         (
             hint(
                 f"If {member.name} is permanently lost, remove it from the cluster:",
-                ShellCommand(format_command(assessment, remove, member)),
+                ShellCommand(assessment.platform.inspection.format_command(assessment, remove, member)),
                 "To replace it with a blank machine instead, run:",
                 new_node_command(member.name),
             )
@@ -235,7 +234,7 @@ def _check_no_other_learner(assessment: Assessment, members: Sequence[MemberAsse
     learner = next((m for m in assessment.members if not m.is_voter and m not in members and m.id is not None), None)
     if learner is None or learner.id is None:
         return NO_PRECONDITIONS
-    platform = load_advice(assessment.platform)
+    platform = assessment.platform.advice
     name = learner.name
     learner_id = format_etcd_id(learner.id)
     promote = hint(
@@ -254,7 +253,7 @@ def _check_no_other_learner(assessment: Assessment, members: Sequence[MemberAsse
     )
     return Preconditions(
         f"{name} is already a learner, and etcd does not allow a second learner",
-        manual_steps=(format_command(assessment, manual_step, learner),),
+        manual_steps=(assessment.platform.inspection.format_command(assessment, manual_step, learner),),
     )
 
 
@@ -352,13 +351,13 @@ def find_donor(assessment: Assessment) -> str:
 
 
 def _new_machine_hint(assessment: Assessment, member: MemberAssessment) -> str:
-    platform = load_advice(assessment.platform)
+    platform = assessment.platform.advice
     remove = (
         hint("First, remove the old member:", ShellCommand(platform.remove_member(format_etcd_id(member.id))))
         if member.id
         else ""
     )
-    return format_command(assessment, hint(remove, platform.rejoin_hint()), member)
+    return assessment.platform.inspection.format_command(assessment, hint(remove, platform.rejoin_hint()), member)
 
 
 def _version_obstacle(assessment: Assessment, member: MemberAssessment) -> str:

@@ -53,7 +53,7 @@ class RecoverySituation:
 
     @cached_property
     def rates(self) -> RestoreRates:
-        return RestoreRates.observed(self.snapshots, platform=self.assessment.platform)
+        return RestoreRates.observed(self.snapshots, platform=self.assessment.platform.name)
 
     @cached_property
     def new_membership(self) -> NewMembers:

@@ -43,7 +43,6 @@ from etcd_dr.domain.recovery.candidate import (
     PlanOptions,
     Preconditions,
 )
-from etcd_dr.domain.recovery.inspection.platform import AssessmentRules
 from etcd_dr.domain.recovery.plan import SourceChoice
 from etcd_dr.domain.recovery.planning.history_choice import plausible_histories
 from etcd_dr.domain.signatures import SignatureStatus
@@ -532,7 +531,7 @@ def _unreadable_data_advice(assessment: Assessment, member: MemberAssessment) ->
             f"Do not stop etcd on {member.node}. Its data files were deleted and exist only while etcd keeps them "
             "open. To retry reading them, create the plan again."
         )
-    return AssessmentRules.for_platform(assessment.platform).unreadable_data_hint(member)
+    return assessment.platform.inspection.unreadable_data_hint(member)
 
 
 def _may_have_writes_after(member: MemberAssessment, index: int) -> bool:

@@ -29,7 +29,6 @@ from etcd_dr.domain.health.address_advice import (
 )
 from etcd_dr.domain.health.faults import FAULTS, has_only_wal
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.lost_addresses import find_lost_addresses
 from etcd_dr.domain.nodes.probes import cautious_defragmentation_seconds
 from etcd_dr.domain.recovery import steps
@@ -37,7 +36,6 @@ from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, Mem
 from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, Candidate, NodeEffect, Preconditions, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.histories import describe_histories
 from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS, Loss
-from etcd_dr.domain.recovery.inspection.platform import format_command
 from etcd_dr.domain.recovery.planning.old_members import describe_unstoppable_members
 from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
@@ -112,7 +110,7 @@ def start_candidate(assessment: Assessment, rates: RestoreRates) -> Candidate:
         if added:
             actions.append(f"start {_join_names(added)} for the first time to join the cluster")
         summary = ", and ".join(actions)
-    start_etcd = load_advice(assessment.platform).start_etcd
+    start_etcd = assessment.platform.advice.start_etcd
     return Candidate(
         **terms.candidate_fields(),
         method=RecoveryMethod.START,
@@ -147,10 +145,10 @@ def _first_start_instruction(assessment: Assessment, member: MemberAssessment, *
         )
     )
     if assessment.has_quorum:
-        remove = load_advice(assessment.platform).remove_member(format_etcd_id(member.id or 0))
+        remove = assessment.platform.advice.remove_member(format_etcd_id(member.id or 0))
         if_mistyped = hint(
             "If the peer URL was mistyped and no such machine exists, remove the member:",
-            ShellCommand(format_command(assessment, remove, member)),
+            ShellCommand(assessment.platform.inspection.format_command(assessment, remove, member)),
         )
     else:
         voters = assessment.voters
@@ -233,7 +231,11 @@ def _start_effect(assessment: Assessment, member: MemberAssessment) -> str:
         return hint(
             "wait for etcd, which is running but not responding",
             "It may be waiting for quorum. If it still hangs after the other members are up, restart it manually:",
-            ShellCommand(format_command(assessment, load_advice(assessment.platform).restart_etcd, member)),
+            ShellCommand(
+                assessment.platform.inspection.format_command(
+                    assessment, assessment.platform.advice.restart_etcd, member
+                )
+            ),
         )
     return "start etcd with its existing data"
 
@@ -409,7 +411,7 @@ def _lost_address_repairs(assessment: Assessment) -> Iterator[Candidate]:
 
 def describe_unbindable_members(assessment: Assessment) -> str:
     """Return the problem and its remedy if a member with data cannot bind its address, or else an empty string."""
-    platform = load_advice(assessment.platform)
+    platform = assessment.platform.advice
     problems = []
     for member in assessment.members:
         if member.cause is Cause.ADDRESS_LOST and member.report is not None:
@@ -446,7 +448,7 @@ def _manual_repairs(assessment: Assessment) -> Iterator[Candidate]:
 
 
 def _repair_instruction(assessment: Assessment, member: MemberAssessment) -> str:
-    platform = load_advice(assessment.platform)
+    platform = assessment.platform.advice
     launch = member.launch
     facts = {
         "platform": platform,

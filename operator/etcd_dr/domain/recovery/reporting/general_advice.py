@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.recovery.plan import Plan, aside_suffix
-from etcd_dr.domain.recovery.reporting.platform import ReportingRules
 from etcd_dr.domain.retention.policy import SAFETY_SNAPSHOT_PROTECTION
 from etcd_dr.hints import ShellCommand, hint
 
@@ -27,7 +27,7 @@ def general_advice(
             "If you changed etcd-dr's Helm release or its Secrets after the restore point, repeat the change. "
             "Otherwise, the operator uses its old store, credentials and retention, which may delete snapshots."
         )
-    yield from ReportingRules.for_platform(plan.platform).new_machine_advice(plan)
+    yield from get_platform(plan.platform).reporting.new_machine_advice(plan)
     if has_old_data:
         yield (
             "After the cluster has been stable for a few days, delete the old data on the nodes. The old data is kept "

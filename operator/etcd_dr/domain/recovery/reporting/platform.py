@@ -9,7 +9,6 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import ClassVar
 
-from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import PlanStep
@@ -33,10 +32,8 @@ class StepResults:
         }
 
 
-class ReportingRules(PlatformInterface):
+class ReportingRules:
     """The defaults apply to a platform that has no steps for Kubernetes or for new machines."""
-
-    implemented_in = "domain.{platform}.reporting"
 
     untested_kubernetes_label: ClassVar[str] = "not checked"
     """The status of Kubernetes if no step has checked it. An empty status is omitted."""

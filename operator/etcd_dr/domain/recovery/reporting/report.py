@@ -25,6 +25,7 @@ from etcd_dr.domain.clients.impact import ClientImpact
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.members.v2_keys import V2_KEYS
 from etcd_dr.domain.nodes.environment import reset_passwords_hint
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.checks.version_advice import (
     KUBELET_CONFIGURATION,
@@ -42,7 +43,7 @@ from etcd_dr.domain.recovery.execution.journal import (
 )
 from etcd_dr.domain.recovery.plan import ExpectedCluster, MemberFact, Plan
 from etcd_dr.domain.recovery.reporting.general_advice import general_advice, snapshot_argument
-from etcd_dr.domain.recovery.reporting.platform import ReportingRules, StepResults
+from etcd_dr.domain.recovery.reporting.platform import StepResults
 from etcd_dr.domain.recovery.steps import (
     AwaitCluster,
     AwaitMembersStep,
@@ -172,7 +173,7 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     safety_step = plan.safety_snapshot_step
     safety_snapshot = next((facts for step, facts in done if step is safety_step and "snapshot_id" in facts), {})
     results = StepResults([(step, facts) for step, facts in done if step is not safety_step])
-    rules = ReportingRules.for_platform(plan.platform)
+    rules = get_platform(plan.platform).reporting
 
     started_at = progress.started_at
     verified_at = _verified_at(plan, entries, progress)

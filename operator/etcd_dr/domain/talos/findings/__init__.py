@@ -56,6 +56,3 @@ class TalosFindings(PlatformFindings):
         if certificate.lifetime <= _POD_CERTIFICATE_MAX_LIFETIME:
             return min(configured_share, _POD_CERTIFICATE_WARNING_SHARE)
         return configured_share
-
-
-IMPLEMENTATION = TalosFindings()

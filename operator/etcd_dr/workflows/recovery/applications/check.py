@@ -12,8 +12,8 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from pathlib import Path
 
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery.execution.journal import EntryKind, RecoveryState
-from etcd_dr.domain.recovery.reporting.platform import ReportingRules
 from etcd_dr.domain.recovery.reporting.report import with_availability
 from etcd_dr.domain.recovery.steps import FetchSnapshot
 from etcd_dr.domain.text import format_count
@@ -64,7 +64,7 @@ def await_workloads(
     if ports is None or not has_workloads(outcome):
         return outcome
     # These tasks are about workers that cannot report until the user has acted.
-    needs_user = ReportingRules.for_platform(outcome.plan.platform).urgent_tasks(outcome.report.kubernetes)
+    needs_user = get_platform(outcome.plan.platform).reporting.urgent_tasks(outcome.report.kubernetes)
     seconds = 0.0 if needs_user else ports.limits.workloads_deadline
     availability = _Check(outcome, ports, kubeconfig, seconds, waiting).run()
     report = with_availability(outcome.report, availability)

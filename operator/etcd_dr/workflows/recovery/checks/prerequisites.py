@@ -16,7 +16,6 @@ from etcd_dr.domain.readiness.ownership import MISMATCH_HINT, RunningCluster, de
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import DECRYPTABLE_SNAPSHOT, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.losses import explain_unknown_age
-from etcd_dr.domain.recovery.inspection.new_machines import pair_machines
 from etcd_dr.domain.recovery.planning.source_choice import is_foreign, replay_problem
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.hints import ShellCommand, hint
@@ -111,7 +110,7 @@ def _check_ownership(selection: Selection, snapshot: Snapshot) -> Finding | None
 def _check_node_access(selection: Selection) -> Iterator[Finding]:
     """Report the nodes that cannot be used. They are not critical, unless the method cannot do without them."""
     assessment = selection.overview.assessment
-    replaced = set(pair_machines(assessment).values())
+    replaced = set(assessment.platform.inspection.pair_machines(assessment).values())
     names_by_problem: dict[str, list[str]] = {}
     advice: dict[str, str] = {}
     for member in assessment.members:

@@ -35,10 +35,10 @@ from etcd_dr.domain.recovery.steps import (
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP, SAFETY_FACTOR
 from etcd_dr.errors import NodeUnreachable, PlanStale
 from etcd_dr.hints import ShellCommand, hint, problem_advice
+from etcd_dr.workflows.platforms import platform_steps
 from etcd_dr.workflows.recovery.steps.data_directories import MIN_REVISION_FACT, starting_revision
 from etcd_dr.workflows.recovery.steps.disk_budget import require_disk_space
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.steps.platform import target_cluster_id
 from etcd_dr.workflows.recovery.steps.workload_step import (
     HOLDERS_FACT,
     has_unconfirmed_locks,
@@ -174,7 +174,11 @@ class Gate:
 
     def _compare(self, current: PlanFacts) -> AssumptionCheck:
         execution = self._execution
-        cluster_id = target_cluster_id(execution) if execution.plan.expected is not None else None
+        cluster_id = (
+            platform_steps(execution.plan.platform).cluster_id(execution)
+            if execution.plan.expected is not None
+            else None
+        )
         return AssumptionCheck(execution.position, current, None if cluster_id is None else format_etcd_id(cluster_id))
 
     # Refreshing the preparation

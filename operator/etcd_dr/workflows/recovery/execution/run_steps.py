@@ -38,18 +38,18 @@ from etcd_dr.domain.recovery.steps import (
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import Busy, Cancelled, EtcdDrError, FileUnreadable, HandsNeeded, PlanStale, StepFailed, StoreError
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.workflows.platforms import platform_steps
 from etcd_dr.workflows.recovery.execution.gate import Gate, mark_stale
 from etcd_dr.workflows.recovery.steps import data_directories, node_steps, source_data
 from etcd_dr.workflows.recovery.steps.disk_budget import is_out_of_space, release_prepared_data
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.steps.handlers import step_handlers
-from etcd_dr.workflows.recovery.steps.platform import PlatformSteps
 from etcd_dr.workflows.recovery.steps.promises import check_no_second_cluster
 
 
 def execute_steps(execution: RecoveryExecution, gate: Gate, *, is_resumed: bool) -> None:
     """Execute all pending steps. Raises PlanStale, StepFailed, HandsNeeded, Cancelled or Busy."""
-    scope = PlatformSteps.for_platform(execution.plan.platform).phase_scope(execution)
+    scope = platform_steps(execution.plan.platform).phase_scope(execution)
     phases = _admitted_phases(execution, gate, is_resumed=is_resumed)
     for is_enclosed, group in groupby(phases, key=lambda phase: phase[0].phase in scope.phases):
         with scope.enter() if is_enclosed else nullcontext():

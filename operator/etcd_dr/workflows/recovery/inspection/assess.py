@@ -27,6 +27,7 @@ from etcd_dr.domain.members.observation import NOT_PROBED, Observation, ProbeRes
 from etcd_dr.domain.members.quorum import may_be_electing
 from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     AssessmentInput,
@@ -38,7 +39,6 @@ from etcd_dr.domain.recovery.assessment import (
 )
 from etcd_dr.domain.recovery.inspection.assessor import assess
 from etcd_dr.domain.recovery.inspection.divergence import plan_hash_request
-from etcd_dr.domain.recovery.inspection.platform import AssessmentRules
 from etcd_dr.domain.recovery.inspection.possible_peers import lists_any_node, possible_peer_endpoints
 from etcd_dr.domain.recovery.inspection.regressions import is_store_ahead, is_unresponsive_member_ahead
 from etcd_dr.domain.recovery.inspection.store_ownership import observed_members
@@ -189,7 +189,7 @@ def assess_cluster(
     absent = absent or AbsentMachines()
     clock = ports.context.clock
     control_plane = ports.control_plane
-    platform = control_plane.platform if control_plane else ""
+    platform = get_platform(control_plane.platform if control_plane else "")
     archive = ports.archive
     reader = ports.evidence_reader
     started_at = clock.monotonic()
@@ -206,7 +206,7 @@ def assess_cluster(
             clock=clock,
         )
 
-    node_timeout = AssessmentRules.for_platform(platform).inspection_timeout_seconds
+    node_timeout = platform.inspection.inspection_timeout_seconds
     timeout_failure = Failure("etcd-dr.silent", f"no response within {node_timeout:g} s")
 
     def query_node(node: InspectableNode) -> Callable[[], ProbeResult[NodeReport]]:

@@ -1,7 +1,8 @@
-"""The interface through which a platform completes and checks a plan. `RecoveryWiring.checks` builds it."""
+"""The interface through which a platform completes and checks a plan. `PlatformWiring.checks` builds it."""
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack
 from datetime import datetime
@@ -33,11 +34,12 @@ class PlatformDialog(Protocol):
         """Return whether the user agrees to a flag. Declining cancels the recovery only if the flag is required."""
 
 
-class PlatformChecks:
-    """The default behavior. The methods are in the order in which a restore calls them."""
+class PlatformChecks(ABC):
+    """The methods are in the order in which a restore calls them."""
 
     # Before there is a plan
 
+    @abstractmethod
     def offer_precautions(
         self,
         control_plane: ControlPlane | None,
@@ -52,6 +54,7 @@ class PlatformChecks:
         """Describe a node that the platform's API can control without knowing how etcd is started, or return ""."""
         return ""
 
+    @abstractmethod
     def check_credentials(self, checks: CheckResults) -> None:
         """Check that the credentials permit replacing the data of all members."""
 
@@ -99,3 +102,20 @@ class PlatformChecks:
     def obtain_consent(self, plan: Plan, facts: Mapping[str, StepFacts], dialog: PlatformDialog) -> Plan:
         """Return the plan with the optional steps to which the user has agreed."""
         return plan
+
+
+class ShellChecks(PlatformChecks):
+    """The checks for nodes with a shell."""
+
+    def offer_precautions(
+        self,
+        control_plane: ControlPlane | None,
+        dialog: PlatformDialog,
+        cleanup: ExitStack,
+        *,
+        warn: Callable[[str], None],
+    ) -> None:
+        """Offer nothing, because no program on the nodes replaces lost data."""
+
+    def check_credentials(self, checks: CheckResults) -> None:
+        """Add no check, because the preflight step tests the shell on each node."""

@@ -22,7 +22,6 @@ from etcd_dr.domain.recovery.candidate import (
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts, PlanOrigin, extract_plan_facts
 from etcd_dr.domain.recovery.planning.new_cluster import quota_usage_by_member
 from etcd_dr.domain.recovery.planning.planner import build_plan, choose_candidate, propose_candidates
-from etcd_dr.domain.recovery.planning.platform import PlanningRules
 from etcd_dr.domain.recovery.planning.situation import RecoverySituation
 from etcd_dr.domain.recovery.planning.source_choice import (
     LogReadResult,
@@ -110,7 +109,7 @@ def plan_recovery(
     """
     selected = chosen or choose_candidate(candidates, options, assessment=result.assessment)
     rejected = [candidate for candidate in candidates if candidate is not selected]
-    rules = PlanningRules.for_platform(result.assessment.platform)
+    rules = result.assessment.platform.planning
     needs_files = selected.method in rules.methods_restoring_files
     control_plane_files = snapshot_with_control_plane_files(result, selected) if needs_files else None
     plan = build_plan(
@@ -120,7 +119,7 @@ def plan_recovery(
         alternatives=rejected,
         lost_files=find_lost(control_plane_files) if find_lost and control_plane_files else NO_MISSING_FILES,
     )
-    owners = rules.find_owners(result.assessment) if plan.required_nodes else ()
+    owners = result.assessment.platform.inspection.find_owners(result.assessment) if plan.required_nodes else ()
     return plan.model_copy(
         update={"pause_first": pause_hints(owners), "afterwards": (*plan.afterwards, *resume_hints(owners))}
     )

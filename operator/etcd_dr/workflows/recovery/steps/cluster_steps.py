@@ -13,7 +13,7 @@ from functools import partial
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import Alarm, Member, MemberStatus, format_etcd_id, parse_etcd_id
 from etcd_dr.domain.database import HashKv
-from etcd_dr.domain.nodes.advice import load_advice
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL
@@ -30,12 +30,12 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.platforms import platform_steps
 from etcd_dr.workflows.recovery.steps.data_directories import predicted_hash
 from etcd_dr.workflows.recovery.steps.execution import ConditionNotMet, RecoveryExecution, ResultT
 from etcd_dr.workflows.recovery.steps.member_client import OpenMember, open_etcd_member
 from etcd_dr.workflows.recovery.steps.member_poll import check_single_cluster, poll_members
 from etcd_dr.workflows.recovery.steps.node_steps import etcd_exited_error, inspect_if_exited
-from etcd_dr.workflows.recovery.steps.platform import target_cluster_id
 from etcd_dr.workflows.recovery.steps.promises import (
     ReportedHash,
     check_members_agree,
@@ -430,7 +430,7 @@ def _write_and_read(endpoints: Sequence[str], execution: RecoveryExecution) -> i
 
 
 def _quota_exceeded_error(endpoint: str, execution: RecoveryExecution) -> VerificationFailed:
-    platform = load_advice(execution.plan.platform)
+    platform = get_platform(execution.plan.platform).advice
     return VerificationFailed(
         "the member's database still exceeds its quota, so the cluster rejects all writes",
         subject=endpoint,
@@ -468,7 +468,9 @@ def take_fresh_snapshot(step: steps.TakeSnapshot, execution: RecoveryExecution) 
     if step.cluster_id:  # The plan is about to replace this cluster.
         labels[SAFETY_LABEL] = "true"
     request = TakeSnapshotRequest(
-        cluster_id=parse_etcd_id(step.cluster_id) if step.cluster_id else target_cluster_id(execution),
+        cluster_id=parse_etcd_id(step.cluster_id)
+        if step.cluster_id
+        else platform_steps(execution.plan.platform).cluster_id(execution),
         reason=RECOVERY_REASON,
         taken_by=execution.recorder.by,
         labels=labels,

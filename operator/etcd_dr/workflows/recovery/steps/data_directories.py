@@ -14,7 +14,7 @@ from etcd_dr import boltdb
 from etcd_dr.boltdb.examination import bumped_hash_kv
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH, HashKv
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.nodes.advice import load_advice
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.recovery.steps import (
     BuildData,
@@ -136,7 +136,7 @@ def _restore(step: BuildData, execution: RecoveryExecution, database: Path | Non
         bump_revision=_effective_bump(execution, step.bump_revision),
         skip_hash_check=True,  # The source was verified when it was fetched, and the result is verified separately.
         database=database,
-        may_link=not load_advice(execution.plan.platform).uses_local_files,
+        may_link=not get_platform(execution.plan.platform).advice.uses_local_files,
         early_copies=early_copy_paths(execution) if database else (),
     )
     cancellation = execution.context.cancellation

@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from functools import cache
 
-from etcd_dr.domain.platforms import PLATFORM_PACKAGES
+from etcd_dr.domain.platforms import PLATFORMS
 from etcd_dr.domain.recovery import steps
 from etcd_dr.errors import UsageError
 from etcd_dr.ports.control_plane import FencingNode
+from etcd_dr.workflows.platforms import platform_steps
 from etcd_dr.workflows.recovery.steps import (
     cluster_steps,
     data_directories,
@@ -29,7 +30,6 @@ from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution, Recove
 from etcd_dr.workflows.recovery.steps.platform import (
     STALE_CLIENTS_WARNING,
     AbortWarnings,
-    PlatformSteps,
     StepHandler,
     handler,
 )
@@ -79,9 +79,9 @@ _HANDLERS = (
 def step_handlers(platform: str) -> Mapping[type[steps.PlanStep], StepHandler]:
     """Return the handlers for a plan of this platform. The result covers every step type that a plan can store."""
     handlers = list(_HANDLERS)
-    for name in PLATFORM_PACKAGES:
-        handlers += PlatformSteps.for_platform(name).handlers
-    handlers += PlatformSteps.for_platform(platform).overrides
+    for name in PLATFORMS:
+        handlers += platform_steps(name).handlers
+    handlers += platform_steps(platform).overrides
     return {entry.step_type: entry for entry in handlers}
 
 
@@ -108,7 +108,7 @@ def describe_lasting_changes(execution: RecoveryExecution) -> list[str]:
     warnings: AbortWarnings = {
         steps.AcceptClusterId: "The old and new cluster IDs both remain registered in the store. No action is needed.",
         steps.RestoreControlPlaneFiles: "Control-plane files that the recovery restored remain on the nodes.",
-        **PlatformSteps.for_platform(execution.plan.platform).abort_warnings,
+        **platform_steps(execution.plan.platform).abort_warnings,
         steps.LiftFence: STALE_CLIENTS_WARNING,
         steps.RemoveMemberStep: "Removed members do not rejoin the cluster automatically.",
     }

@@ -13,8 +13,8 @@ from etcd_dr.errors import AccessDenied, EtcdError, RecoveryError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.etcd import EtcdMember
 from etcd_dr.workflows.pinning import pin_by_name
+from etcd_dr.workflows.platforms import platform_steps
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.steps.platform import target_cluster_id
 
 
 class RecoveryMemberClient(Protocol):
@@ -83,7 +83,7 @@ class _EtcdApiMemberClient:
         EtcdError if there is no quorum.
         """
         deadline = self.execution.limits.call_deadline
-        cluster_id = target_cluster_id(self.execution)
+        cluster_id = platform_steps(self.execution.plan.platform).cluster_id(self.execution)
         self.member.read(linearizable=True, deadline=deadline)
         return cluster_id in (None, self.member.status(deadline=deadline).cluster_id)
 
@@ -136,7 +136,7 @@ def open_member_with_quorum(
             yield member
             return
     raise failure or RecoveryError(
-        f"none of the configured endpoints belongs to etcd cluster {format_etcd_id(target_cluster_id(execution) or 0)}",
+        f"none of the configured endpoints belongs to etcd cluster {format_etcd_id(platform_steps(execution.plan.platform).cluster_id(execution) or 0)}",
         subject=execution.plan.cluster,
         next_step=hint("Check which cluster responds at each endpoint:", ShellCommand("etcd-dr members")),
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
@@ -11,7 +12,6 @@ from typing import Any, ClassVar, TypeVar
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import parse_etcd_id
-from etcd_dr.domain.platforms import PlatformInterface
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.errors import EtcdError
@@ -62,10 +62,8 @@ class PhaseScope:
     enter: Callable[[], AbstractContextManager[None]]
 
 
-class PlatformSteps(PlatformInterface):
-    """Specifies how the plans of one platform are executed. The default is a platform with only shared steps."""
-
-    implemented_in = "workflows.{platform}.handlers"
+class PlatformSteps(ABC):
+    """Specifies how the plans of one platform are executed."""
 
     handlers: ClassVar[tuple[StepHandler, ...]] = ()
     """The handlers of the platform's own step types."""
@@ -77,13 +75,23 @@ class PlatformSteps(PlatformInterface):
     def phase_scope(self, execution: RecoveryExecution) -> PhaseScope:
         return PhaseScope(range(0), nullcontext)
 
+    @abstractmethod
     def cluster_id(self, execution: RecoveryExecution) -> int | None:
-        """Return the ID that the members must report, or None if it is unknown."""
+        """Return the ID that the members must report after the recovery, or None if it is unknown."""
+
+    @abstractmethod
+    def find_old_cluster(self, execution: RecoveryExecution, new_members: Collection[str]) -> list[str]:
+        """Return the contact points, other than `new_members`, at which another cluster has a leader."""
+
+
+class ShellSteps(PlatformSteps):
+    """Executes only the shared steps, which use etcd's API and a shell on each node."""
+
+    def cluster_id(self, execution: RecoveryExecution) -> int | None:
         plan = execution.plan
         return parse_etcd_id(plan.expected.cluster_id if plan.expected is not None else plan.facts.cluster_id)
 
     def find_old_cluster(self, execution: RecoveryExecution, new_members: Collection[str]) -> list[str]:
-        """Return the contact points, other than `new_members`, at which another cluster has a leader."""
         cluster_id = self.cluster_id(execution)
 
         def is_serving(endpoint: str) -> bool:
@@ -94,8 +102,3 @@ class PlatformSteps(PlatformInterface):
 
         endpoints = [endpoint for endpoint in execution.ports.connector.endpoints if endpoint not in new_members]
         return list(compress(endpoints, run_all(is_serving, endpoints)))
-
-
-def target_cluster_id(execution: RecoveryExecution) -> int | None:
-    """Return the ID of the new cluster, or the ID of the existing cluster if the recovery does not replace it."""
-    return PlatformSteps.for_platform(execution.plan.platform).cluster_id(execution)

@@ -13,11 +13,12 @@ from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.readiness.kit import passed_check, skipped_check
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.checks import blockers
 from etcd_dr.domain.recovery.checks.needs import Needs
-from etcd_dr.domain.recovery.checks.platform import CheckRules, needs_by_node
+from etcd_dr.domain.recovery.checks.platform import needs_by_node
 from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.errors import EtcdDrError, NodeError
 from etcd_dr.hints import hint
@@ -130,7 +131,7 @@ def _check_node(
     trial = try_etcd_settings(report.name, plan.steps, execution)
     if trial is not None and trial.is_accepted is not None:
         findings = tuple(finding for finding in findings if finding.code not in LOG_FINDINGS)
-    is_blank = report.name in CheckRules.for_platform(plan.platform).blank_nodes(plan)
+    is_blank = report.name in get_platform(plan.platform).checks.blank_nodes(plan)
     if not is_deferred and not is_blank:
         yield from blockers.check_findings(plan, report, needs, findings, now=execution.context.clock.now())
     yield from describe_trial(report.name, trial, execution)

@@ -17,8 +17,8 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.past_failures import DataFault
 from etcd_dr.errors import VerificationFailed
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.workflows.platforms import platform_steps
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
-from etcd_dr.workflows.recovery.steps.platform import PlatformSteps
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +110,7 @@ def check_no_second_cluster(execution: RecoveryExecution) -> None:
         return
     verifications = (step for step in plan.steps if isinstance(step, steps.VerifyClusterStep))
     new_members = {point for step in verifications for point in step.contact_points}
-    if serving := PlatformSteps.for_platform(plan.platform).find_old_cluster(execution, new_members):
+    if serving := platform_steps(plan.platform).find_old_cluster(execution, new_members):
         raise VerificationFailed(
             f"another etcd cluster is accepting writes at {', '.join(serving)}",
             subject=execution.plan.cluster,

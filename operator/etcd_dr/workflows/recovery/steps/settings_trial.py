@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from etcd_dr.domain.findings import Finding, Severity
-from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.etcd import SettingsTrial
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.readiness.kit import skipped_check
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.checks.blockers import ETCD_SETTINGS, with_override
@@ -43,7 +43,7 @@ def describe_trial(name: str, trial: SettingsTrial | None, execution: RecoveryEx
     reason = escape_unprintable(trial.reason)
     if trial.is_accepted is None:
         return [skipped_check(f"settings {name}", f"etcd's settings were not tested: {reason}")]
-    location = load_advice(execution.plan.platform).settings_location
+    location = get_platform(execution.plan.platform).advice.settings_location
     failure = Finding(
         ETCD_SETTINGS,
         Severity.CRITICAL,

@@ -28,8 +28,8 @@ from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
 from etcd_dr.domain.database import DatabaseStatus, Examination, HashKv
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.nodes.advice import load_advice
 from etcd_dr.domain.nodes.environment import find_login_problem, format_other_users
+from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery.candidate import LogRestorePoint
 from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.recovery.planning.past_failures import DataFault
@@ -134,7 +134,7 @@ def early_copy_paths(execution: RecoveryExecution) -> list[Path]:
 
     There is one path for each member except the first. The list is empty if all members can share one local file.
     """
-    if not load_advice(execution.plan.platform).uses_local_files:
+    if not get_platform(execution.plan.platform).advice.uses_local_files:
         return []
     count = sum(isinstance(step, BuildData) for step in execution.plan.steps)
     return [execution.workspace.path("source", f"copy-{number}.db") for number in range(1, count)]

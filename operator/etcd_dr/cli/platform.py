@@ -1,30 +1,66 @@
-"""The part of the recovery commands that depends on the platform: how nodes are specified, and what is confirmed."""
+"""The part of the commands that depends on the platform, which implements it in `cli/<platform>/platform.py`."""
 
 from __future__ import annotations
 
 import shlex
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Container, Sequence
+from typing import TYPE_CHECKING, Any
 
+from etcd_dr.cli.doctor_output import host_row
 from etcd_dr.cli.invocation import Invocation
-from etcd_dr.cli.output import PageElement, Screen
-from etcd_dr.cli.recovery.prompts import Prompter
+from etcd_dr.cli.operator_hints import OperatorLocation
+from etcd_dr.cli.output import PageElement, Screen, Table, table
 from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
 from etcd_dr.config.target import Target
-from etcd_dr.domain.platforms import PlatformInterface
-from etcd_dr.domain.recovery.execution.position import RecoveryPosition
-from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.steps import Disruption
+from etcd_dr.documents.common import FindingDocument
+from etcd_dr.documents.doctor import DoctorDocument, HostNodeDocument
+from etcd_dr.domain.health.control_plane import HostsObservation
+from etcd_dr.domain.health.doctor import DoctorReport
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.ports.context import Context
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.recovery.session import RecoverySession
-from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
+
+if TYPE_CHECKING:
+    from etcd_dr.cli.recovery.prompts import Prompter
+    from etcd_dr.domain.recovery.execution.position import RecoveryPosition
+    from etcd_dr.domain.recovery.plan import Plan
+    from etcd_dr.workflows.recovery.session import RecoverySession
+    from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
+
+NOTHING_DELETED = "No data directory is deleted. You can interrupt the recovery with Ctrl-C, then resume or abort it."
 
 
-class RecoveryCli(PlatformInterface):
-    """The interface of `cli/<platform>/recovery.py`. The defaults suit nodes that are reached over SSH."""
+class PlatformCli(ABC):
+    """The defaults suit nodes that are reached over SSH."""
 
-    implemented_in = "cli.{platform}.recovery"
+    # The output of `doctor`
+
+    def doctor_table(self, report: DoctorReport) -> Table:
+        observation = report.observation_as(HostsObservation)
+        headings = ("NODE", "HOST", "ETCD", "MEMBER", "ETCD VERSION", "DB", "DATA")
+        return table(headings, [host_row(observation, node) for node in observation.nodes], unknown="-")
+
+    def doctor_document(self, report: DoctorReport) -> DoctorDocument:
+        observation = report.observation_as(HostsObservation)
+        nodes = [HostNodeDocument.of(node, observation.member_of(node)) for node in observation.nodes]
+        return DoctorDocument.of(report, nodes, map(FindingDocument.of, report.findings))
+
+    # The global options, keyed as in `GlobalOptions`, with which the reader of an operator's hint reaches the cluster
+
+    def cluster_options(self, target: Target, location: OperatorLocation) -> dict[str, Any]:
+        """Return the options that select the members and the nodes from any machine, if the platform has any."""
+        return {}
+
+    def credential_options(self, location: OperatorLocation) -> dict[str, Any]:
+        """Return the options that the reader needs even with the operator's configuration."""
+        return {}
+
+    def can_run_in_pod(self, command: str) -> bool:
+        """Return whether the credentials of the operator's pod are sufficient for one of the operator's commands."""
+        return True
+
+    # Specifying the nodes of a recovery
 
     def find_nodes(
         self,
@@ -36,7 +72,7 @@ class RecoveryCli(PlatformInterface):
     ) -> Target | None:
         """Return the target with its nodes if the platform recognizes the cluster, or None to use SSH discovery.
 
-        Every platform is queried if no nodes are configured. `manifest` describes the last known members.
+        `manifest` describes the last known members.
         """
         return None
 
@@ -63,12 +99,40 @@ class RecoveryCli(PlatformInterface):
         nodes = [f"{name}={address}" for name, address in plan.addresses.items() if name not in plan.lost_nodes]
         return {"ssh_node": nodes}
 
+    # Confirming a recovery
+
+    @abstractmethod
     def describe_risks(self, plan: Plan) -> list[PageElement]:
         """Return the lines that precede the confirmation of a plan."""
-        return ["No data directory is deleted. You can interrupt the recovery with Ctrl-C, then resume or abort it."]
 
+    @abstractmethod
     def describe_abort(self, position: RecoveryPosition, *, is_serving: Callable[[], bool]) -> str:
         """Return the statement that precedes the confirmation of an abort. `is_serving` observes the cluster."""
+
+    @abstractmethod
+    def show_identities(self, screen: Screen, plan: Plan) -> None:
+        """List the machines that the connection cannot authenticate, which the user confirms along with the plan."""
+
+    @abstractmethod
+    def raise_if_unconfirmed(self, plan: Plan, target: Target) -> None:
+        """Raise UsageError if `--yes` is not sufficient to confirm the plan's machines."""
+
+    @abstractmethod
+    def confirm_changed_identities(
+        self, prompter: Prompter, plan: Plan, ports: RecoveryPorts, *, done: Container[str]
+    ) -> RecoveryPorts:
+        """Prompt for the machines whose identities differ from the plan's, and return ports that accept them."""
+
+
+class ShellCli(PlatformCli):
+    """The prompts for nodes with a shell, on which a recovery moves the old data aside."""
+
+    def describe_risks(self, plan: Plan) -> list[PageElement]:
+        return [NOTHING_DELETED]
+
+    def describe_abort(self, position: RecoveryPosition, *, is_serving: Callable[[], bool]) -> str:
+        from etcd_dr.domain.recovery.steps import Disruption
+
         plan = position.plan
         opening = f"aborting recovery {plan.recovery_id}"
         if position.disruption is Disruption.NONE:
@@ -89,13 +153,12 @@ class RecoveryCli(PlatformInterface):
         )
 
     def show_identities(self, screen: Screen, plan: Plan) -> None:
-        """List the machines that the connection cannot authenticate, which the user confirms along with the plan."""
+        """List nothing, because the connection authenticates every machine."""
 
     def raise_if_unconfirmed(self, plan: Plan, target: Target) -> None:
-        """Raise UsageError if `--yes` is not sufficient to confirm the plan's machines."""
+        """Accept all machines."""
 
     def confirm_changed_identities(
         self, prompter: Prompter, plan: Plan, ports: RecoveryPorts, *, done: Container[str]
     ) -> RecoveryPorts:
-        """Prompt for the machines whose identities differ from the plan's, and return ports that accept them."""
         return ports

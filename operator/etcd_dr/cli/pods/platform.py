@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from etcd_dr.cli.operator_hints import OperatorLocation, PlatformCommandOptions
+from etcd_dr.cli.operator_hints import OperatorLocation
+from etcd_dr.cli.platform import ShellCli
 from etcd_dr.config.target import Target
 
 
-class PodCommandOptions(PlatformCommandOptions):
+class PodsCli(ShellCli):
     def cluster_options(self, target: Target, location: OperatorLocation) -> dict[str, Any]:
         pods = target.require_control_plane().require_pods()
         kubeconfig = None if location.deployment else pods.kubeconfig
@@ -17,6 +18,3 @@ class PodCommandOptions(PlatformCommandOptions):
             "pods_kubeconfig": kubeconfig,
             "pods_context": kubeconfig and pods.context,
         }
-
-
-IMPLEMENTATION = PodCommandOptions()

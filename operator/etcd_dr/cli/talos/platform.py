@@ -1,4 +1,4 @@
-"""Finds the nodes and the credentials for a Talos recovery, and confirms wipes and machines in maintenance mode."""
+"""The output, options and prompts for Talos nodes."""
 
 from __future__ import annotations
 
@@ -6,21 +6,30 @@ import os
 import shlex
 from collections.abc import Callable, Container, Sequence
 from pathlib import Path
+from typing import Any
 
+from etcd_dr.cli.default_cluster import find_default_target
+from etcd_dr.cli.doctor_output import access_problem
 from etcd_dr.cli.invocation import Invocation
-from etcd_dr.cli.output import PageElement, Screen, draw, table
-from etcd_dr.cli.recovery.platform import RecoveryCli
+from etcd_dr.cli.operator_hints import OperatorLocation
+from etcd_dr.cli.output import Cell, PageElement, Screen, Table, draw, table
+from etcd_dr.cli.platform import NOTHING_DELETED, PlatformCli
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.stored_addresses import confirm_stored_addresses
-from etcd_dr.cli.talos.default_cluster import find_default_target
 from etcd_dr.config.node_flags import parse_nodes
 from etcd_dr.config.target import Target
+from etcd_dr.documents.doctor import DoctorDocument
+from etcd_dr.documents.talos import talos_doctor_document
+from etcd_dr.domain.health.doctor import DoctorReport
 from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import Disruption
 from etcd_dr.domain.snapshots.manifest import Manifest
+from etcd_dr.domain.talos.node_state import TalosReport
+from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.domain.talos.steps import TalosApplyConfig, TalosWipe, config_steps
+from etcd_dr.domain.text import format_size
 from etcd_dr.errors import Cancelled, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
@@ -32,7 +41,29 @@ from etcd_dr.workflows.talos.access import with_confirmed_fingerprints
 from etcd_dr.workflows.talos.machine_steps import find_changed_fingerprints
 
 
-class TalosRecoveryCli(RecoveryCli):
+class TalosCli(PlatformCli):
+    def doctor_table(self, report: DoctorReport) -> Table:
+        headings = ("NODE", "TALOS", "TYPE", "ETCD", "HEALTHY", "ROLE", "ETCD VERSION", "DB")
+        return table(headings, map(_node_row, report.observation_as(TalosObservation).nodes), unknown="-")
+
+    def doctor_document(self, report: DoctorReport) -> DoctorDocument:
+        return talos_doctor_document(report)
+
+    def cluster_options(self, target: Target, location: OperatorLocation) -> dict[str, Any]:
+        talos = target.require_talos()
+        return {
+            "talosconfig": talos.config_file,
+            "talos_context": None if location.deployment else talos.context,
+            "talos_nodes": ",".join(talos.nodes) or None,
+        }
+
+    def credential_options(self, location: OperatorLocation) -> dict[str, Any]:
+        return {"talosconfig": location.path_for_reader(Path("talosconfig"))} if location.deployment else {}
+
+    def can_run_in_pod(self, command: str) -> bool:
+        # The pod's Talos role cannot read the machine configurations, which a snapshot should include.
+        return not command.startswith("etcd-dr snapshot save")
+
     def find_nodes(
         self,
         invocation: Invocation,
@@ -94,7 +125,7 @@ class TalosRecoveryCli(RecoveryCli):
 
     def describe_risks(self, plan: Plan) -> list[PageElement]:
         if not any(isinstance(step, TalosWipe) for step in plan.steps):
-            return super().describe_risks(plan)
+            return [NOTHING_DELETED]
         lines: list[PageElement] = [
             ("This recovery WIPES nodes. A wipe cannot be undone.", "bad"),
             "The etcd data on those nodes is copied to this machine first. You can resume an interrupted recovery.",
@@ -148,6 +179,30 @@ class TalosRecoveryCli(RecoveryCli):
         return with_confirmed_fingerprints(ports, changed) if answer == "yes" else ports
 
 
+def _node_row(node: TalosReport) -> tuple[Cell, ...]:
+    service = node.service("etcd")
+    status = node.status.value
+    version = node.version
+    role = None
+    if status is not None and status.version:
+        if status.is_learner:
+            role = "learner"
+        elif status.is_leader:
+            role = "leader"
+        else:
+            role = "follower"
+    return (
+        node.address,
+        version.value.tag if version.value else access_problem(version.failure, is_reachable=node.is_reachable),
+        str(node.machine_type.value or "-"),
+        service.state if service else None,
+        {True: "yes", False: "no", None: None}[service.is_healthy if service else None],
+        role,
+        status.version if status and status.version else None,
+        format_size(status.db_size_bytes) if status and status.db_size_bytes else None,
+    )
+
+
 def _with_default_talosconfig(invocation: Invocation, target: Target) -> Target:
     default = find_default_target(invocation, target, needs_admin=True) if not target.has_members else None
     return target.replace(talos=default.talos) if default is not None else target
@@ -171,6 +226,3 @@ def _show_fingerprints(screen: Screen, steps: Sequence[TalosApplyConfig]) -> Non
             table(("ADDRESS", "CERTIFICATE FINGERPRINT"), rows),
             "Check that the addresses are yours, or compare the fingerprints with those on the machines' consoles.",
         )
-
-
-IMPLEMENTATION = TalosRecoveryCli()

@@ -1,1 +1,0 @@
-"""The options, prompts and output for etcd as a systemd service."""
