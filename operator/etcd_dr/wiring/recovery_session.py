@@ -4,20 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass, field, replace
+from datetime import timedelta
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from etcd_dr.adapters.context import CancellablePause
+from etcd_dr.adapters.journal import LocalWorkDirectories
 from etcd_dr.config.target import Target
 from etcd_dr.domain.recovery.assessment import Assessment, AssessmentInput, DataComparison, MemberAssessment
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import ManualStep
+from etcd_dr.domain.snapshots.limits import UNLIMITED_SECONDS
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.ports.files import JournalStore
-from etcd_dr.wiring.execution import recovery_ports
+from etcd_dr.ports.kubernetes import ApiAccess, ApiServer, WorkloadApi
 from etcd_dr.wiring.members import cluster_observer, connect_members, raise_if_undiscovered
 from etcd_dr.wiring.platforms import platform_wiring
-from etcd_dr.wiring.recovery import journal_sources, recovery_journal, restore_environment
+from etcd_dr.wiring.recovery import journal_sources, recoveries_dir, recovery_journal, restore_environment
 from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder, make_scan_request, snapshot_limits
 from etcd_dr.workflows.external_backups.scan import BackupScanRequest
 from etcd_dr.workflows.nodes.compare import RestoreEnvironment
@@ -25,6 +29,7 @@ from etcd_dr.workflows.recovery.inspection.assess import AssessPorts
 from etcd_dr.workflows.recovery.planning.platform import PlatformChecks
 from etcd_dr.workflows.recovery.session import RecoverySession
 from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
+from etcd_dr.workflows.store_writes import with_more_stores
 
 if TYPE_CHECKING:
     from etcd_dr.workflows.recovery.inspection.compare_members import MemberComparer
@@ -77,19 +82,25 @@ class ConfiguredRecoverySession(RecoverySession):
         confirm_manual_step: Callable[[ManualStep], bool] | None = None,
         on_wait: Callable[[str], None] = lambda _: None,
     ) -> RecoveryPorts:
-        ports = recovery_ports(
-            self.target,
-            self.stores,
-            self.cluster,
-            self.context,
+        # Unlike a scheduled snapshot, a recovery waits for a slow stream for as long as it makes progress.
+        unlimited = {"total_timeout": timedelta(seconds=UNLIMITED_SECONDS)}
+        target = self.target.replace(snapshot=self.target.snapshot.model_copy(update=unlimited))
+        platform = platform_wiring(target.platform)
+        etcd = platform.connect_admin(target, self.context)
+        return RecoveryPorts(
+            tools=ConfiguredToolset(_without_lost_endpoints(target), self.context, self.stores).with_identities(),
+            etcd=etcd,
+            pause=CancellablePause(self.context.cancellation),
+            journal=self._writable_journal(trust_unsigned),
+            workspaces=LocalWorkDirectories(recoveries_dir(self.state_dir, self.cluster)),
             control_plane=self.control_plane,
-            state_dir=self.state_dir,
+            access=platform.step_access(target, self.context),
+            kubernetes=_open_api_server,
+            workloads=_open_workload_api,
+            has_store=self.stores is not None,
             no_store_writes=self.no_store_writes,
-            trust_unsigned=trust_unsigned,
+            limits=platform.recovery_limits(target),
             unselected_stores=self.unselected_stores,
-        )
-        return replace(
-            ports,
             confirm_manual_step=confirm_manual_step,
             on_wait=on_wait,
             warn=self.warn,
@@ -108,6 +119,19 @@ class ConfiguredRecoverySession(RecoverySession):
 
     def target_for_plan(self, plan: Plan) -> Target:
         return platform_wiring(plan.platform).target_for_plan(self, plan)
+
+    def _writable_journal(self, trust_unsigned: Sequence[str]) -> JournalStore:
+        mirror = None
+        if self.stores is not None and not self.no_store_writes:
+            mirror = with_more_stores(self.stores, self.unselected_stores)
+        return recovery_journal(
+            mirror,
+            self.cluster,
+            state_dir=self.state_dir,
+            read_only=False,
+            trust_unsigned=trust_unsigned,
+            withholds_names=self.target.encryption.enabled and not self.target.snapshot.plaintext_names,
+        )
 
     def _compare(
         self, ports: AssessPorts, inputs: AssessmentInput, members: Sequence[MemberAssessment]
@@ -137,3 +161,24 @@ class ConfiguredRecoverySession(RecoverySession):
             archive=self.stores,
             decoder=partial(make_decoder, self.target.encryption, tools=self.target.tools),
         )
+
+
+def _without_lost_endpoints(target: Target) -> Target:
+    """Return the target for snapshots. The verification keeps all endpoints, so that it finds a second cluster."""
+    if target.etcd is None or not target.lost_endpoints:
+        return target
+    endpoints = tuple(url for url in target.etcd.endpoints if url not in target.lost_endpoints)
+    return target.replace(etcd=target.etcd.model_copy(update={"endpoints": endpoints}))
+
+
+def _open_api_server(access: ApiAccess) -> ApiServer:
+    # The kubernetes library takes a second to load, and is not needed until etcd is running again.
+    from etcd_dr.adapters.kubernetes.control_plane import open_api_server
+
+    return open_api_server(access)
+
+
+def _open_workload_api(access: ApiAccess | Path) -> WorkloadApi:
+    from etcd_dr.adapters.kubernetes.workloads import open_workload_api
+
+    return open_workload_api(access)
