@@ -120,6 +120,14 @@ class TestNeverTwoClusters:
 
         assert assessment.quorum is quorum
 
+    def test_new_machines_do_not_raise_the_quorum_that_a_start_needs(self, planning: PlanningHarness) -> None:
+        planning.power_off("cp1")
+        planning.stop("cp2", "cp3")
+        planning.add_blank_machine("new-cp1")
+        planning.add_blank_machine("new-cp2")
+
+        assert planning.assess().candidate(RecoveryMethod.START).is_ready
+
 
 class TestReportedLoss:
     @pytest.mark.parametrize("revision", [710, 1000, 4000])

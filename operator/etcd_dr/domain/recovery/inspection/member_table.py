@@ -64,7 +64,7 @@ def build_member_table(inputs: AssessmentInput, view: ClusterView, *, cluster_id
         members = view.members.members
         source = f"the response of {view.members_from}"
     else:
-        # Without a member list, new machines count as voters. Only Talos then still requires every old node's state.
+        # If the Talos CA shows that the store belongs to another cluster, its member list does not apply.
         is_unrelated = inputs.ca_cluster_id is not None and find_unrelated_cluster_ids(inputs)
         snapshots = () if is_unrelated else inputs.snapshots
         manifest = next((s.manifest for s in reversed(snapshots) if s.manifest.topology), None)

@@ -29,7 +29,7 @@ def assess_quorum(
     members: Sequence[MemberAssessment], *, has_quorum: bool, quorum_reason: str, access_problem: str = ""
 ) -> QuorumAssessment:
     """Derive the quorum status from the verdicts of the voting members."""
-    voters = _counted_voters(members)
+    voters = counted_voters(members)
     if has_quorum:
         return QuorumAssessment(QuorumStatus.HELD, quorum_reason)
     if not voters:
@@ -82,7 +82,8 @@ def _is_added_machine(member: MemberAssessment) -> bool:
     return is_specified and member.is_new_machine and member.id is None
 
 
-def _counted_voters(members: Sequence[MemberAssessment]) -> list[MemberAssessment]:
+def counted_voters(members: Sequence[MemberAssessment]) -> list[MemberAssessment]:
+    """Return the members of which a majority must run for the old cluster to regain quorum."""
     voters = [member for member in members if member.is_voter]
     old_voters = without_added_machines(voters)
     return old_voters if any(member.verdict is MemberVerdict.UNKNOWN for member in old_voters) else voters

@@ -36,6 +36,7 @@ from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, Mem
 from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, Candidate, NodeEffect, Preconditions, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.histories import describe_histories
 from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS, Loss
+from etcd_dr.domain.recovery.inspection.quorum_status import counted_voters
 from etcd_dr.domain.recovery.planning.old_members import describe_unstoppable_members
 from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
@@ -289,16 +290,16 @@ def _check_start_preconditions(
             )
         )
     could_vote = sum(m.is_voter for m in (*responding, *members, *manually_started))
-    needed = quorum_size(len(assessment.voters))
-    if assessment.voters and could_vote >= needed:
+    voter_count = len(counted_voters(assessment.members))
+    needed = quorum_size(voter_count)
+    if voter_count and could_vote >= needed:
         return Preconditions(assessment.reason) if assessment.quorum is QuorumStatus.LOST_FOR_GOOD else NO_PRECONDITIONS
     if uninspected and could_vote + len(uninspected) >= needed:
         return confirm_intact
     if launch_problems and could_vote + len(unknown) >= needed:
         return Preconditions(launch_problems)
     return Preconditions(
-        f"{could_vote} of {format_count(len(assessment.voters), 'voting member')} would be running, but quorum "
-        f"requires {needed}"
+        f"{could_vote} of {format_count(voter_count, 'voting member')} would be running, but quorum requires {needed}"
     )
 
 
