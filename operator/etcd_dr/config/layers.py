@@ -108,6 +108,12 @@ def resolve_target(config: Config | None, options: SpecifiedOptions, environment
             target = _select_cluster_by_statefulset(config, name, pods["statefulset"])
         else:
             target = _select_cluster(config, name, may_be_unknown=is_self_contained)
+    if talos and (pods or target.platform == "pods"):
+        raise UsageError(
+            "--talosconfig, --talos-context and --talos-nodes apply only to Talos, but this etcd cluster runs in a "
+            "StatefulSet",
+            next_step="To specify a kubeconfig and its context, use --pods-kubeconfig FILE and --pods-context NAME.",
+        )
     if pods:
         target = _with_pods(target, pods, options)
 
@@ -118,8 +124,8 @@ def resolve_target(config: Config | None, options: SpecifiedOptions, environment
         target = _with_flag_overrides(target, flags, environment, by_command_line=by_command_line)
 
     talosconfig = environment.get(TALOS_VARIABLE, "").strip(STRAY_CHARACTERS)
-    if not (target.etcd or target.discovery or target.talos or talos) and talosconfig:
-        # Like etcdctl's variables, TALOSCONFIG applies only if no connection is configured.
+    if not (target.etcd or target.discovery or target.has_node_access or talos) and talosconfig:
+        # Like etcdctl's variables, TALOSCONFIG applies only if neither members nor nodes are configured.
         talos = {"config_file": talosconfig}
     if talos or target.talos is not None:
         target = _with_talos(target, talos, flags)
@@ -238,12 +244,6 @@ def _with_pods(target: Target, pods: Layer, options: SpecifiedOptions) -> Target
     error_template = error_type(
         "", subject="--statefulset" if "statefulset" in options else PODS_VARIABLES["statefulset"]
     )
-    if options.keys() & _TALOS_OPTIONS.keys():
-        raise UsageError(
-            "--talosconfig, --talos-context and --talos-nodes apply only to Talos, but this etcd cluster runs in a "
-            "StatefulSet",
-            next_step="To specify a kubeconfig and its context, use --pods-kubeconfig FILE and --pods-context NAME.",
-        )
     if target.talos is not None or (
         control_plane is not None and (configured is None or configured.statefulset != settings["statefulset"])
     ):

@@ -42,9 +42,8 @@ def with_new_nodes(target: Target, new_nodes: Sequence[NodeSection]) -> Target:
     if not new_nodes:
         return target
     if target.server is not None or (section is not None and section.platform in ("local", "pods")):
-        raise UsageError(
-            f"new machines cannot be added on the platform {target.platform}", next_step="Remove --new-node."
-        )
+        platform = target.server.distribution.program if target.server is not None else target.platform
+        raise UsageError(f"new machines cannot be added on the platform {platform}", next_step="Remove --new-node.")
     if section is None:
         return target.replace(new_nodes=tuple(new_nodes))
 

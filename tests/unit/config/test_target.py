@@ -14,9 +14,11 @@ from pathlib import Path
 
 import pytest
 
+from etcd_dr.config.connections import NodeSection
 from etcd_dr.config.layers import resolve_encryption, resolve_target
 from etcd_dr.config.load import parse_config
 from etcd_dr.config.model import Config
+from etcd_dr.config.node_flags import with_new_nodes
 from etcd_dr.config.target import Target
 from etcd_dr.errors import ConfigError, EtcdDrError, UsageError
 from etcd_dr.wiring.platforms import advice_platform, platform_wiring
@@ -156,6 +158,29 @@ def test_endpoints_flag_overrides_the_talosconfig_variable() -> None:
     target = resolve(flags={"endpoints": "h:1"}, environment={"TALOSCONFIG": "/t"})
 
     assert target.talos is None
+
+
+def test_talosconfig_variable_does_not_redirect_a_recovery_from_the_configured_nodes() -> None:
+    cluster = "external_backups: {store: own}, control_plane: {platform: static-pod, nodes: [{name: cp1}]}"
+
+    target = resolve(ONE_CLUSTER.replace(ETCD, cluster), environment={"TALOSCONFIG": "/t"})
+
+    assert target.platform == "static-pod"
+
+
+def test_talosconfig_flag_is_rejected_for_a_configured_statefulset() -> None:
+    """The StatefulSet can run on Talos, whose own etcd a recovery must not replace."""
+    file = ONE_CLUSTER.replace(ETCD, "control_plane: {platform: pods, pods: {statefulset: db/etcd}}")
+
+    with pytest.raises(UsageError, match="runs in a StatefulSet"):
+        resolve(file, flags={"talosconfig": "/t"})
+
+
+def test_new_machines_are_rejected_with_the_name_of_the_distribution() -> None:
+    target = resolve(ONE_CLUSTER.replace(ETCD, SYSTEMD + ", systemd: {unit: k3s.service}}"))
+
+    with pytest.raises(UsageError, match="platform k3s"):
+        with_new_nodes(target, [NodeSection(name="cp9")])
 
 
 def test_empty_cluster_name_is_ignored() -> None:

@@ -166,7 +166,7 @@ def open_session(
             target = with_api_servers(target, plan.api_servers)
 
         plane = None
-        if target.control_plane is not None:
+        if target.control_plane is not None and target.talos is None:
             plane = stack.enter_context(closing(open_control_plane(target, context)))
         yield replace(
             session,
