@@ -16,7 +16,7 @@ import pytest
 from model.sequences import EVENTS, HARMLESS_EVENTS, Player
 
 _SEED = 20261230
-_QUICK_RANDOM_SAMPLES = 10
+_RANDOM_SAMPLE_SIZE = 10
 _DISASTERS = [event for event in EVENTS if event.startswith(("disk", "starts", "old", "wrong", "rollback aborted"))]
 _AFTERMATHS = [
     ("snapshot",),
@@ -51,16 +51,16 @@ _SEQUENCES = [
     *sampled_sequences(_SEED, 120, _MIXED_EVENTS),
 ]
 # The sample has every disaster, aftermath and harmless event, and a few of the random sequences.
-_QUICK_SEQUENCES = [
+_SAMPLED_SEQUENCES = [
     *((disaster, *aftermath) for disaster, aftermath in zip(_DISASTERS, cycle(_AFTERMATHS))),
-    *sampled_sequences(_SEED, _QUICK_RANDOM_SAMPLES),
+    *sampled_sequences(_SEED, _RANDOM_SAMPLE_SIZE),
     *((event, "quiet period", "writes", "snapshot") for event in HARMLESS_EVENTS if event not in EVENTS),
-    *sampled_sequences(_SEED, _QUICK_RANDOM_SAMPLES, HARMLESS_EVENTS),
+    *sampled_sequences(_SEED, _RANDOM_SAMPLE_SIZE, HARMLESS_EVENTS),
 ]
 
 
 @pytest.mark.suite("model")
-@pytest.mark.parametrize("events", _QUICK_SEQUENCES, ids=label)
+@pytest.mark.parametrize("events", _SAMPLED_SEQUENCES, ids=label)
 def test_sampled_sequences(events: tuple[str, ...], tmp_path: Path) -> None:
     Player(tmp_path).play(events)
 
@@ -72,6 +72,6 @@ def test_more_random_sequences(events: tuple[str, ...], tmp_path: Path) -> None:
 
 
 @pytest.mark.suite("model")
-@pytest.mark.parametrize("events", [events for events in _SEQUENCES if events not in _QUICK_SEQUENCES], ids=label)
+@pytest.mark.parametrize("events", [events for events in _SEQUENCES if events not in _SAMPLED_SEQUENCES], ids=label)
 def test_remaining_sequences(events: tuple[str, ...], tmp_path: Path) -> None:
     Player(tmp_path).play(events)
