@@ -181,7 +181,7 @@ def _install_data(history: History, session: RecoverySession, plan: Plan, choice
             [path] = session.state_dir.glob(f"*/recoveries/{plan.recovery_id}/work/source/snapshot.db")
             databases.append(path.read_bytes())
             if not choices.runs_to_end:
-                session.context.cancellation.cancel("the data was fetched")  # type: ignore[attr-defined]
+                session.context.cancellation.cancel("the data was fetched")
 
     with suppress(Cancelled):
         run_plan(plan, session.ports(), by=AUTHOR, read_facts=lambda: session.current_facts(plan), on_entry=on_entry)

@@ -69,7 +69,7 @@ def test_store_reads_the_default_keys_of_its_own_secret(
 
     store = pod_config(rendered).store("offsite").settings
     assert {setting: getattr(store, setting).name for setting in expected_keys} == expected_keys
-    assert {volume_of(rendered, path)["secret"]["secretName"] for path in store.credential_paths} == {"etcd-dr-offsite"}  # type: ignore[attr-defined]
+    assert {volume_of(rendered, path)["secret"]["secretName"] for path in store.credential_paths} == {"etcd-dr-offsite"}
 
 
 @pytest.mark.parametrize("setting", ["sas_token_file", "connection_string_file"])

@@ -288,7 +288,7 @@ def test_versions_are_listed_across_pages(bucket: Bucket) -> None:
     snapshot_ids = bucket.import_snapshots(3)
     bucket.delete()
     archive = bucket.open_archive()
-    events = archive.store._client.meta.events  # type: ignore[attr-defined]
+    events = archive.store._client.meta.events
     events.register("provide-client-params.s3.ListObjectVersions", lambda params, **_: params.update(MaxKeys=2))
 
     with closing(archive.store):
@@ -307,7 +307,7 @@ def test_intact_bucket_costs_at_most_one_version_listing(bucket: Bucket, is_lock
     bucket.import_snapshots(3)
     archive = bucket.open_archive()
     requests: list[str] = []
-    archive.store._client.meta.events.register("before-call.s3", lambda model, **_: requests.append(model.name))  # type: ignore[attr-defined]
+    archive.store._client.meta.events.register("before-call.s3", lambda model, **_: requests.append(model.name))
 
     with closing(archive.store):
         read_catalog(archive)

@@ -128,7 +128,7 @@ def test_advice_restores_a_namespace_that_its_own_webhooks_block(
 
     def admission_error() -> str | None:
         try:
-            api.create("/api/v1/namespaces", {"metadata": {"name": "probe"}}, query={"dryRun": "All"})  # type: ignore[attr-defined]
+            api.create("/api/v1/namespaces", {"metadata": {"name": "probe"}}, query={"dryRun": "All"})
         except ApiUnreachable as error:
             return error.message
         return None

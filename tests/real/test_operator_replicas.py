@@ -178,7 +178,7 @@ def test_leader_paused_during_an_upload_commits_no_second_snapshot(
 
     def uploaded_ids() -> set[str]:
         entries = (*replicas.bucket.list(prefix), *replicas.bucket.unfinished_uploads(prefix))
-        return {entry.key.removeprefix(prefix).partition("/")[0] for entry in entries}  # type: ignore[attr-defined]
+        return {entry.key.removeprefix(prefix).partition("/")[0] for entry in entries}
 
     [manifest] = replicas.stored()
     first.wait_for(lambda: uploaded_ids() == {manifest["id"]}, "removal of the abandoned upload", every=0.5)

@@ -108,7 +108,7 @@ def watch_changes(
 
     with (
         ThreadPoolExecutor(1) as pool,
-        harness.connector.open_feed(harness.cluster.endpoints[0], since=None, deadline=60) as feed,  # type: ignore[attr-defined]
+        harness.connector.open_feed(harness.cluster.endpoints[0], since=None, deadline=60) as feed,
     ):
         following = pool.submit(follow)
         try:

@@ -204,7 +204,7 @@ def test_cancellation_interrupts_a_blocked_write(
     finished = threading.Event()
 
     def cancel_and_stall(request):
-        context.cancellation.cancel("SIGTERM")  # type: ignore[attr-defined]
+        context.cancellation.cancel("SIGTERM")
         finished.wait()
         disconnect(request)
 

@@ -68,7 +68,7 @@ def test_every_command_says_that_the_keys_are_not_covered_and_a_rollback_needs_c
     plan_file = site.plan("--snapshot", site.snapshot, "--allow-data-loss", *flags)
     plan = parse_plan_file(plan_file.read_bytes(), subject="plan")
     assert plan.chosen.loss.text.startswith("all keys of the v2 API (under /network)")
-    assert "/v2/keys/?recursive=true" in str(plan_fields(plan)["plan"].notes)  # type: ignore[attr-defined]
+    assert "/v2/keys/?recursive=true" in str(plan_fields(plan)["plan"].notes)
     for command in (["restore", site.snapshot, "--allow-data-loss", *flags], ["recover", "run", "--plan", plan_file]):
         error = site.cli(*command, "--yes", "-o", "json").error
         assert "/v2/keys/?recursive=true" in error["next_step"]

@@ -373,7 +373,7 @@ class TalosSimulator:
         await asyncio.gather(*(machine.boot(mode) for machine in self.machines))
 
     async def _switch_all_off(self) -> None:
-        await asyncio.gather(*(machine.power_off() for machine in (*self._blank_machines, *self.machines)))  # type: ignore[attr-defined]
+        await asyncio.gather(*(machine.power_off() for machine in (*self._blank_machines, *self.machines)))
         remaining = asyncio.all_tasks() - {asyncio.current_task()}
         for task in remaining:
             task.cancel()
