@@ -36,7 +36,13 @@ class Checkout:
         }
         run("git", "init", self.directory)
         tests = [test_id.partition("::")[0] for test_ids in self.test_ids.values() for test_id in test_ids]
-        for path in (*tests, "operator/cli.py", "docs/stores.md", "docs/other.md", "tests/real/kubeadm/sites.py"):
+        for path in (
+            *tests,
+            "operator/etcd_dr/errors.py",
+            "docs/stores.md",
+            "docs/other.md",
+            "tests/real/kubeadm/sites.py",
+        ):
             self.write(path, "original")
         self.write("README.md", README)
         self.write(".gitignore", "*.pyc")
@@ -72,7 +78,7 @@ def checkout(tmp_path: Path) -> Checkout:
 @pytest.mark.parametrize(
     ("path", "text", "repeated"),
     [
-        pytest.param("operator/cli.pyc", "new", [], id="ignored file"),
+        pytest.param("operator/etcd_dr/errors.pyc", "new", [], id="ignored file"),
         pytest.param("README.md", README.replace("prose", "text"), ["quick"], id="prose of the README"),
         pytest.param("README.md", README.replace("restore", "status"), ["quick", "restore/test_one"], id="command"),
         pytest.param("docs/other.md", "changed", ["quick"], id="unread page"),
@@ -83,7 +89,7 @@ def checkout(tmp_path: Path) -> Checkout:
             "tests/real/test_one.py", "changed", ["quick", "restore/test_one", "restore/test_two"], id="imported test"
         ),
         pytest.param("tests/real/kubeadm/sites.py", "changed", ["quick", "restore/test_two"], id="imported helper"),
-        pytest.param("operator/cli.py", "changed", EVERYTHING, id="source"),
+        pytest.param("operator/etcd_dr/errors.py", "changed", EVERYTHING, id="source"),
         pytest.param("docs/new.md", "new", EVERYTHING, id="new page"),
         pytest.param("unknown.cfg", "new", EVERYTHING, id="unknown file"),
     ],
@@ -116,10 +122,10 @@ def test_pass_does_not_apply_to_another_kubernetes_version(checkout: Checkout) -
 
 def test_pass_applies_again_after_a_revert(checkout: Checkout) -> None:
     checkout.run()
-    checkout.write("operator/cli.py", "changed")
+    checkout.write("operator/etcd_dr/errors.py", "changed")
     checkout.run(lambda name: name == "stores")
 
-    checkout.write("operator/cli.py", "original")
+    checkout.write("operator/etcd_dr/errors.py", "original")
 
     assert checkout.run() == []
 
