@@ -73,7 +73,7 @@ def machine_config_hosts(manifest: Manifest) -> tuple[str, ...]:
 
 
 def missing_identity_files(manifest: Manifest) -> list[str]:
-    """Return those of `IDENTITY_FILES` that the cluster needs and the snapshot lacks."""
+    """Return the required identity files that are missing from the snapshot."""
     names = _file_names(manifest)
     missing = [file for file in IDENTITY_FILES if not _is_stored(file, names)]
     if has_etcd_service(manifest) and _is_stored(_KUBESPRAY_ETCD_CA_KEY, names):
