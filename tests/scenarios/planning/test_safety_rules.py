@@ -15,6 +15,7 @@ from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
 from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.planning.old_members import check_old_members
 from etcd_dr.domain.recovery.planning.past_failures import DataFault
 from etcd_dr.domain.recovery.steps import (
     AwaitCluster,
@@ -119,6 +120,17 @@ class TestNeverTwoClusters:
         assessment = planning.assess().assessment
 
         assert assessment.quorum is quorum
+
+    def test_empty_nodes_do_not_outnumber_unreachable_nodes_without_a_member_list(
+        self, planning: PlanningHarness
+    ) -> None:
+        planning.set_member_count(5)
+        planning.power_off("cp1", "cp3")
+        planning.wipe("cp2", "cp4", "cp5")
+
+        preconditions = check_old_members(planning.assess().assessment, stopped_nodes=("cp2", "cp4", "cp5"))
+
+        assert preconditions.required_flags == ("--assume-lost cp1", "--assume-lost cp3")
 
     def test_new_machines_do_not_raise_the_quorum_that_a_start_needs(self, planning: PlanningHarness) -> None:
         planning.power_off("cp1")

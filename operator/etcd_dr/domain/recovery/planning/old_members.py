@@ -55,12 +55,15 @@ def _possible_voters(assessment: Assessment) -> tuple[Sequence[MemberAssessment]
     """Return the sets of members in which a majority could form a quorum.
 
     Nodes that are missing from the member list may still have an earlier list that includes them. For example, a wiped
-    kubeadm node can bootstrap a cluster that lists only itself.
+    kubeadm node can bootstrap a cluster that lists only itself. Without any member list, a node that has no data may
+    never have been a member.
     """
     members = without_added_machines(assessment.members)
     voters = [member for member in members if member.is_voter]
     unlisted = [member for member in members if member.id is None and not member.is_voter]
-    return voters, (*voters, *unlisted)
+    if any(member.member is not None for member in members):
+        return voters, (*voters, *unlisted)
+    return voters, (*voters, *unlisted), [member for member in voters if not member.is_empty]
 
 
 def _require_declarations(members: Sequence[MemberAssessment]) -> Preconditions:
