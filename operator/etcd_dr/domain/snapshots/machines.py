@@ -1,7 +1,8 @@
 """Recognizes a cluster's machines by the URLs of their members.
 
 Client URLs are the best evidence, because a member publishes them whenever it starts. Peer URLs are stored in the data,
-so a copied disk keeps them. etcd's default URLs are the same on every machine and identify none.
+so a copied disk keeps them. etcd's default URLs are the same on every machine and identify none. A loopback client
+URL with another port can also exist on any machine, so it counts only if the peer URLs do not name a machine either.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ def match_machines(earlier: Sequence[MemberUrls], later: Sequence[MemberUrls]) -
 
 
 def _match_members(earlier: MemberUrls, later: MemberUrls) -> MachineMatch:
-    old_clients, new_clients = _addresses(earlier.client_urls), _addresses(later.client_urls)
+    old_clients, new_clients = _client_addresses(earlier), _addresses(later.client_urls)
     old_peers, new_peers = _addresses(earlier.peer_urls), _addresses(later.peer_urls)
     if old_clients & new_clients:
         return MachineMatch.CLIENT_URL
@@ -51,7 +52,12 @@ def _match_members(earlier: MemberUrls, later: MemberUrls) -> MachineMatch:
 
 
 def machine_hosts(members: Iterable[MemberUrls]) -> list[str]:
-    return sorted({host for m in members for host, _ in _addresses(m.client_urls) or _addresses(m.peer_urls)})
+    return sorted({host for m in members for host, _ in _client_addresses(m) or _addresses(m.peer_urls)})
+
+
+def _client_addresses(member: MemberUrls) -> set[HostPort]:
+    is_local_member = all(map(_is_local_url, member.peer_urls))
+    return _addresses(url for url in member.client_urls if is_local_member or not _is_local_url(url))
 
 
 def _addresses(urls: Iterable[str]) -> set[HostPort]:
@@ -62,5 +68,11 @@ def _addresses(urls: Iterable[str]) -> set[HostPort]:
 
 
 def is_generic_url(url: str) -> bool:
-    host, port = url_host_port(url)
-    return port in _DEFAULT_PORTS and (is_loopback(url) or host in ("0.0.0.0", "::"))  # noqa: S104
+    return url_host_port(url)[1] in _DEFAULT_PORTS and _is_local_url(url)
+
+
+def _is_local_url(url: str) -> bool:
+    try:
+        return is_loopback(url) or url_host_port(url)[0] in ("0.0.0.0", "::")  # noqa: S104 - only compared
+    except ValueError:
+        return False

@@ -46,8 +46,10 @@ def test_confirmed_snapshot_accepts_its_history() -> None:
     assert follow_history(confirmed, head, lambda _: DescentEvidence()).accepted_by == str(CHILD.id)
 
 
-def on_machine(original: Snapshot, host: str, ancestry: Ancestry | None = None) -> Snapshot:
-    member = TopologyMember(id="a1", name=host, peer_urls=(f"https://{host}:2380",), client_urls=(), is_learner=False)
+def on_machine(
+    original: Snapshot, host: str, ancestry: Ancestry | None = None, *, client_urls: tuple[str, ...] = ()
+) -> Snapshot:
+    member = TopologyMember(id="a1", name=host, peer_urls=(f"https://{host}:2380",), client_urls=client_urls)
     return with_manifest(original, topology=(member,), ancestry=ancestry)
 
 
@@ -70,6 +72,17 @@ def test_only_a_recovery_on_new_machines_moves_the_cluster(
     ancestry = decide_ancestry(new, tree, lambda _: DescentEvidence(), by_recovery=by_recovery)
 
     assert ancestry.parent == str(parent.id)
+    assert (ancestry.clone is not None) is is_clone
+
+
+@pytest.mark.parametrize("url", ["http://127.0.0.1:2379", "http://127.0.0.1:4001", "http://0.0.0.0:4001"])
+@pytest.mark.parametrize(("host", "is_clone"), [("production", False), ("staging", True)])
+def test_peer_urls_identify_the_machine_if_the_client_url_is_local(url: str, host: str, is_clone: bool) -> None:
+    tree = build_timeline([on_machine(PARENT, "production", client_urls=(url,))]).tree
+    new = on_machine(restored("c2"), host, client_urls=(url,))
+
+    ancestry = decide_ancestry(new, tree, lambda _: DescentEvidence(), by_recovery=False)
+
     assert (ancestry.clone is not None) is is_clone
 
 

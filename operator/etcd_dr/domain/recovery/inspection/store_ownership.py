@@ -13,12 +13,11 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Collection, Sequence
-from itertools import filterfalse
 
 from etcd_dr.domain.cluster import INITIAL_REVISION, parse_etcd_id
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.members.observation import Observation
-from etcd_dr.domain.members.urls import is_loopback, same_host_port, url_host_port
+from etcd_dr.domain.members.urls import same_host_port
 from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, NodeInspection, StoreOwnership
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.machines import MachineMatch, MemberUrls, is_generic_url, match_machines
@@ -101,19 +100,7 @@ def _is_linked_by_client_url(topology: Sequence[TopologyMember], members: Sequen
     peer_urls = [url for member in topology for url in member.peer_urls]
     if len(topology) > 1 and not all(map(is_generic_url, peer_urls)):
         return False
-    if not all(map(_is_local_url, peer_urls)):
-        # The peer URL shows another machine. An address that every machine has is no evidence against that.
-        topology = [
-            member.replace(client_urls=tuple(filterfalse(_is_local_url, member.client_urls))) for member in topology
-        ]
     return match_machines(topology, members) is MachineMatch.CLIENT_URL
-
-
-def _is_local_url(url: str) -> bool:
-    try:
-        return is_loopback(url) or url_host_port(url)[0] in ("0.0.0.0", "::")  # noqa: S104 - only compared
-    except ValueError:  # An edited manifest must not prevent the assessment.
-        return False
 
 
 def _regular_snapshots(catalog: Catalog) -> list[Snapshot]:
