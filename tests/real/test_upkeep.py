@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from threading import Event
 
@@ -15,11 +16,11 @@ from builders.command_line import CommandResult
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from fakes.etcd_section import etcd_section
-from fakes.polling import poll_until
+from fakes.polling import eventually, poll_until
 from real.etcd_command_line import command_line
 from real.full_database import put_unless_full
 from real.operator_process import OperatorUnderTest, operator_settings
-from real.peers.local_cluster import LocalCluster, to_base64
+from real.peers.local_cluster import EtcdGateway, LocalCluster, to_base64
 from real.peers.talos import TalosSimulator
 from real.talos_harness import TalosHarness
 from scenarios.documented_json import differences, examples
@@ -36,8 +37,15 @@ def fragment(cluster: LocalCluster) -> None:
     with cluster.members[0].gateway(timeout_seconds=60) as gateway:
         revisions = [gateway.put_with_retries(b"/again", os.urandom(1_000_000)) for _ in range(25)]
         gateway.call_with_retries("/v3/kv/compaction", {"revision": revisions[-1], "physical": True})
-        for _ in range(3):  # bbolt frees the pages only in later commits.
-            gateway.put_with_retries(b"/small", b"")
+    for member in cluster.members:
+        with member.gateway(timeout_seconds=60) as gateway:
+            eventually(partial(write_and_read_used_bytes, gateway), lambda used_bytes: used_bytes < 5_000_000)
+
+
+def write_and_read_used_bytes(gateway: EtcdGateway) -> int:
+    """Each member compacts by itself, and bbolt frees the pages only in later commits."""
+    gateway.put_with_retries(b"/small", b"")
+    return int(gateway.call_with_retries("/v3/maintenance/status", {})["dbSizeInUse"])
 
 
 def write(cluster: LocalCluster, stop: Event) -> int:
