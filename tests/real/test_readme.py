@@ -148,13 +148,15 @@ def etcd_container(node: Sandbox) -> dict[str, object]:
 
 
 def damage_data(node: Sandbox) -> None:
-    """Truncate etcd's database, and wait until etcd has crashed and is in a long restart back-off.
+    """Truncate etcd's database and WAL, and wait until etcd has crashed and is in a long restart back-off.
 
+    With an intact WAL, a rebuild would be recommended instead of a restore.
     An assessment that coincides with a restart would find a running etcd process.
     """
     healthy_id = etcd_container(node)["id"]
     node.succeed("mv /etc/kubernetes/manifests/etcd.yaml .")
     wait_for("etcd to stop", lambda: etcd_container(node)["state"] == "CONTAINER_EXITED", seconds=60)
+    node.succeed("truncate -s 0 /var/lib/etcd/member/wal/*.wal")
     node.succeed("truncate -s 9000 /var/lib/etcd/member/snap/db; echo 600 > /var/lib/kubelet/back-off")
     node.succeed(": > /var/lib/kubelet/etcd.log; mv etcd.yaml /etc/kubernetes/manifests/")
 
