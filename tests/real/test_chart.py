@@ -28,6 +28,7 @@ from real.helm_chart import (
     EXAMPLES,
     HOST_CERTIFICATES,
     KUBEADM,
+    MONITORING_API_FLAGS,
     OPERATOR_PERMISSIONS,
     PODS,
     PROJECT,
@@ -61,9 +62,30 @@ def test_committed_manifest_matches_the_chart(chart: Chart, rendering: Rendering
 
 
 @pytest.mark.suite("chart")
-@pytest.mark.parametrize("kubernetes", ["1.25", "1.37"])
-def test_manifests_are_valid_for_the_oldest_and_the_newest_kubernetes(kubernetes: str) -> None:
+@pytest.mark.parametrize("kubernetes", ["1.26", "1.37"])
+def test_committed_manifests_are_valid_without_changes(kubernetes: str) -> None:
     assert_valid([rendering.manifest for rendering in renderings()], kubernetes)
+
+
+@pytest.mark.suite("chart")
+def test_committed_manifests_are_valid_for_the_oldest_kubernetes_after_the_documented_change(tmp_path: Path) -> None:
+    guide = (PROJECT / "deploy" / "manifests" / "README.md").read_text(encoding="utf-8")
+    [field] = re.findall(r"Kubernetes 1\.25, also remove any `(\w+)`", guide)
+    for rendering in renderings():
+        text = re.sub(rf"^ *{field}: .*\n", "", rendering.manifest.read_text(encoding="utf-8"), flags=re.MULTILINE)
+        (tmp_path / rendering.manifest.name).write_text(text, encoding="utf-8")
+
+    assert_valid(sorted(tmp_path.glob("*.yaml")), "1.25")
+
+
+@pytest.mark.suite("chart")
+def test_chart_is_valid_for_the_oldest_kubernetes(chart: Chart, tmp_path: Path) -> None:
+    rendered = tmp_path / "rendered.yaml"
+    result = chart.template(ALL_VALUES, {}, *MONITORING_API_FLAGS, "--kube-version", "1.25.0")
+    rendered.write_text(result.stdout, encoding="utf-8")
+
+    assert "kind: PodDisruptionBudget" in result.stdout, result.stderr
+    assert_valid([rendered], "1.25")
 
 
 def assert_valid(files: list[Path], kubernetes: str) -> None:
