@@ -105,7 +105,7 @@ jobs:
       - name: Prepare the container
         run: |
           apt-get update
-          apt-get install --yes iproute2 jq less mmdebstrap sudo
+          apt-get install --yes iproute2 jq less mmdebstrap socat sudo
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - if: matrix.suite == 'gate'
         run: .ci/run

@@ -32,6 +32,7 @@ from fakes.context import fake_context
 from real.kubeadm.machines import wait_for
 from real.peers.kms_plugin import build_plugin, encryption_config
 from real.peers.kube_apiserver import KubeApiserver
+from skips import skip_for_missing_program
 
 pytestmark = pytest.mark.suite("kubernetes")
 
@@ -135,7 +136,7 @@ def test_reads_the_settings_and_the_nodes(
     database: Path, program: Path, monkeypatch: pytest.MonkeyPatch, relay: str, is_abstract: bool
 ) -> None:
     if shutil.which(relay) is None:
-        pytest.skip(f"{relay} is not installed")
+        skip_for_missing_program(f"{relay} is not installed")
     monkeypatch.setattr(
         kms_client, "load_script", lambda *script: f'{load_script(*script)}relay() {{ relay_with_{relay} "$1"; }}\n'
     )
