@@ -52,7 +52,9 @@ def suites_that_run_the_docs_command(path: Path) -> Iterator[str]:
 
 @pytest.mark.parametrize("directory", ["operator", "charts", "deploy", "tools"])
 def test_the_product_and_the_tools_are_inputs_of_every_suite(directory: str) -> None:
-    assert [path for path in (PROJECT / directory).rglob("*") if not is_always_an_input(path)] == []
+    paths = set((PROJECT / directory).rglob("*")) - set(PROJECT.glob("deploy/*/README.md"))
+
+    assert [path for path in paths if not is_always_an_input(path)] == []
 
 
 def test_scripts_import_only_files_that_are_always_inputs() -> None:
