@@ -11,10 +11,21 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from xml.etree import ElementTree
 
 from .process import ToolError, log
-from .suite_passes import Batch, Inputs, PassRecords, split_into_batches
+from .suite_passes import PASSES_FILE, Batch, Inputs, Pass, PassRecords, split_into_batches
 from .suites import PROJECT, Suite, parse_suite, read_suites
+
+
+@dataclass(frozen=True, slots=True)
+class Observations:
+    """The paths that the tests of a batch have read, and the names of the tests that were skipped."""
+
+    paths: set[str]
+    skipped: list[str]
 
 
 def main() -> int:
@@ -23,8 +34,8 @@ def main() -> int:
     parser.add_argument("--status", action="store_true", help="list what has passed and what remains, and run nothing")
     options = parser.parse_args()
     suites = options.suites or list(read_suites().values())
-    records = PassRecords(PROJECT / ".passed-suites")
     try:
+        records = PassRecords(PROJECT)
         if options.status:
             print(format_status(_collect(suites), records, _read_inputs()))
             return 0
@@ -55,11 +66,11 @@ def run_remaining(
     records: PassRecords,
     *,
     read_inputs: Callable[[], Inputs],
-    run_batch: Callable[[Batch], set[str] | None],
+    run_batch: Callable[[Batch], Observations | None],
 ) -> None:
     """Run the batches that have no valid pass, and record each pass at once.
 
-    `run_batch` returns the paths that the tests have read, or None if a test has failed.
+    `run_batch` returns None if a test has failed.
     """
     inputs = read_inputs()
     for batch in batches:
@@ -69,35 +80,43 @@ def run_remaining(
             log(f"{batch.name}: no tests were found. Run `make tools SUITE={batch.suite.name}`.")
             continue
         started_at = time.monotonic()
-        paths = run_batch(batch)
-        seconds = time.monotonic() - started_at
+        observed = run_batch(batch)
+        seconds = round(time.monotonic() - started_at)
         inputs_before, inputs = inputs, read_inputs()
-        if paths is None:
-            log(f"{batch.name}: failed after {seconds:.0f} s")
+        if observed is None:
+            log(f"{batch.name}: failed after {seconds} s")
             continue
-        reads = sorted(path for path in paths if path in inputs_before or path in inputs)
-        if inputs.digest(batch, reads) != inputs_before.digest(batch, reads):
+        tracked = (path for path in observed.paths if path in inputs_before or path in inputs)
+        reads = sorted(path for path in tracked if not inputs.always_covers(batch, path))
+        digest = inputs.digest(batch, reads)
+        if digest != inputs_before.digest(batch, reads):
             log(f"{batch.name}: the pass does not count, because its inputs changed while it ran")
             continue
-        records.add(batch, inputs, reads=reads, seconds=seconds)
-        log(f"{batch.name}: passed after {seconds:.0f} s")
+        records.add(batch, Pass(digest, seconds, observed.skipped, reads))
+        log(f"{batch.name}: passed after {seconds} s")
 
 
 def format_status(batches: Sequence[Batch], records: PassRecords, inputs: Inputs) -> str:
     """Return a line for each batch with the duration of its last pass, and a summary."""
     lines = []
-    remaining_seconds = []
+    remaining = []
+    skipped_count = 0
     for batch in batches:
-        seconds = records.last_duration_seconds(batch)
-        has_passed = records.has_passed(batch, inputs)
-        if not has_passed:
-            remaining_seconds.append(seconds)
-        duration = "" if seconds is None else _format_minutes(seconds)
-        lines.append(f"{'passed' if has_passed else 'remaining':9}  {duration:>7}  {batch.name}")
-    if not remaining_seconds:
+        record = records.last_pass(batch)
+        duration = "" if record is None else _format_minutes(record.seconds)
+        if record is not None and records.has_passed(batch, inputs):
+            skipped_count += len(record.skipped)
+            skipped = f" ({len(record.skipped)} of {len(batch.test_ids)} skipped)" if record.skipped else ""
+            lines.append(f"passed     {duration:>7}  {batch.name}{skipped}")
+        else:
+            remaining.append(record)
+            lines.append(f"remaining  {duration:>7}  {batch.name}")
+    if skipped_count:
+        lines.append(f"Skipped tests: {skipped_count}. They have not passed, and {PASSES_FILE} lists them.")
+    if not remaining:
         return "\n".join([*lines, "These suites have passed with their current inputs."])
-    summary = f"Remaining: {len(remaining_seconds)} of {len(batches)}."
-    if known_seconds := [seconds for seconds in remaining_seconds if seconds is not None]:
+    summary = f"Remaining: {len(remaining)} of {len(batches)}."
+    if known_seconds := [record.seconds for record in remaining if record is not None]:
         summary += f" Expect {_format_minutes(sum(known_seconds))} for the {len(known_seconds)} with a known duration."
     return "\n".join([*lines, summary])
 
@@ -121,14 +140,22 @@ def _collect(suites: Sequence[Suite]) -> list[Batch]:
     return [batch for suite in suites for batch in split_into_batches(suite, test_ids[suite.name])]
 
 
-def _run_batch(batch: Batch) -> set[str] | None:
-    arguments = " ".join(["-p tools.observed_reads --hypothesis-profile=thorough", *batch.files])
-    with tempfile.NamedTemporaryFile() as reads:
+def _run_batch(batch: Batch) -> Observations | None:
+    with tempfile.NamedTemporaryFile() as reads, tempfile.NamedTemporaryFile() as report:
+        options = f"-p tools.observed_reads --hypothesis-profile=thorough --junit-xml={report.name}"
+        arguments = " ".join([options, *batch.files])
         # The user's pytest options are discarded, because a selection of tests must not count as the entire batch.
         variables = {"ETCD_DR_TEST_REQUIRE_TOOLS": "1", "PYTEST_ADDOPTS": "", "OBSERVED_READS_LOG": reads.name}
         if not _make("test", f"SUITE={batch.suite.name}", f"PYTEST_ARGS={arguments}", **variables):
             return None
-        return set(os.fsdecode(reads.read()).splitlines())
+        return Observations(set(os.fsdecode(reads.read()).splitlines()), read_skipped_tests(Path(report.name)))
+
+
+def read_skipped_tests(junit_report: Path) -> list[str]:
+    """Return the names of the tests that did not run. The report also marks expected failures as skipped."""
+    cases = ElementTree.parse(junit_report).iter("testcase")
+    skipped = (case for case in cases if case.find("skipped[@type='pytest.skip']") is not None)
+    return sorted(f"{case.get('classname')}.{case.get('name')}" for case in skipped)
 
 
 def _make(*arguments: str, **variables: str) -> bool:

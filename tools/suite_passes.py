@@ -1,8 +1,8 @@
 """Records which tests have passed, and decides whether a pass is still valid.
 
-A pass is stored under a digest of its inputs:
+A pass is stored with a digest of its inputs:
 
-- the IDs of the tests, the Python version and the environment variables that configure the tests;
+- the IDs of the tests, the Python version, the architecture and the environment variables that configure the tests;
 - the content of every file that Git does not ignore, except for `inputs.only_if_read` in tests/suites.toml;
 - the content of the files that the run has read (observed_reads.py);
 - the names of all files except test files, because a test can list a directory or check that a file exists.
@@ -13,20 +13,23 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import platform
 import re
-import sys
 import tempfile
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from .process import run
+from .process import ToolError, run
 from .suites import Suite
 
 CODE_BLOCK = re.compile(r"^(?P<indent> *)```(?P<language>\w*)\n(?P<code>.*?)^(?P=indent)```$", re.DOTALL | re.MULTILINE)
 CODE_BLOCKS_SUFFIX = "#code"
 """Follows the path of a Markdown page to name only its code blocks."""
+
+PASSES_FILE = "tests/passes.json"
+"""Git tracks this file, so that a run can continue in another clone. It is not an input."""
 
 _VARIABLE_PREFIXES = ("ETCD_DR_TEST_", "KUBEBUILDER_ASSETS")
 
@@ -71,6 +74,10 @@ class Inputs:
     def __contains__(self, path: str) -> bool:
         return path in self.file_hashes or path in self._code_blocks
 
+    def always_covers(self, batch: Batch, path: str) -> bool:
+        """Return whether the digest covers a file even if no test has read it."""
+        return path in batch.files or batch.suite.always_depends_on(path.removesuffix(CODE_BLOCKS_SUFFIX))
+
     def digest(self, batch: Batch, reads: Iterable[str]) -> str:
         contents = {path: self.file_hashes.get(path) or self._code_blocks.get(path) for path in (*batch.files, *reads)}
         return _digest([self._digest_of_suite(batch.suite), batch.test_ids, contents])
@@ -79,35 +86,47 @@ class Inputs:
         if suite not in self._suite_digests:
             contents = {path: value for path, value in self.file_hashes.items() if suite.always_depends_on(path)}
             names = [path for path in self.file_hashes if not fnmatchcase(path, "tests/*/test_*.py")]
-            self._suite_digests[suite] = _digest([sys.version, self._variables, contents, names])
+            machine = [platform.python_version(), platform.machine(), self._variables]
+            self._suite_digests[suite] = _digest([machine, contents, names])
         return self._suite_digests[suite]
 
 
+@dataclass(frozen=True, slots=True)
+class Pass:
+    """A run of a batch in which no test failed. `reads` omits the files that are always inputs."""
+
+    digest: str
+    seconds: int
+    skipped: list[str]
+    reads: list[str]
+
+
 class PassRecords:
-    """A directory with one file for each pass. Old passes are kept, so that they apply again after a revert."""
+    """The most recent pass of each batch in a checkout."""
 
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
+    def __init__(self, checkout: Path) -> None:
+        self._path = checkout / PASSES_FILE
+        try:
+            self._passes = {name: Pass(**fields) for name, fields in json.loads(self._path.read_bytes()).items()}
+        except FileNotFoundError:
+            self._passes = {}
+        except (ValueError, TypeError, AttributeError) as error:
+            raise ToolError(f"{PASSES_FILE} is invalid: {error}. Restore the file with Git, or delete it.") from error
 
-    def add(self, batch: Batch, inputs: Inputs, *, reads: Sequence[str], seconds: float) -> None:
-        path = self._directory / batch.name / f"{inputs.digest(batch, reads)}.json"
-        path.parent.mkdir(parents=True, exist_ok=True)
-        incomplete = path.with_suffix(".tmp")
-        incomplete.write_text(json.dumps({"seconds": round(seconds), "reads": reads}, indent=2), "utf-8")
-        incomplete.replace(path)
+    def add(self, batch: Batch, record: Pass) -> None:
+        self._passes[batch.name] = record
+        document = {name: asdict(self._passes[name]) for name in sorted(self._passes)}
+        incomplete = self._path.with_suffix(".tmp")
+        incomplete.write_text(json.dumps(document, indent=2) + "\n", "utf-8")
+        incomplete.replace(self._path)
+
+    def last_pass(self, batch: Batch) -> Pass | None:
+        """Return the most recent pass, even if its inputs have changed since."""
+        return self._passes.get(batch.name)
 
     def has_passed(self, batch: Batch, inputs: Inputs) -> bool:
-        return any(
-            path.stem == inputs.digest(batch, json.loads(path.read_bytes())["reads"]) for path in self._paths(batch)
-        )
-
-    def last_duration_seconds(self, batch: Batch) -> int | None:
-        """Return the duration of the most recent pass, even if its inputs have changed since."""
-        latest = max(self._paths(batch), key=lambda path: path.stat().st_mtime_ns, default=None)
-        return None if latest is None else int(json.loads(latest.read_bytes())["seconds"])
-
-    def _paths(self, batch: Batch) -> list[Path]:
-        return list((self._directory / batch.name).glob("*.json"))
+        record = self.last_pass(batch)
+        return record is not None and record.digest == inputs.digest(batch, record.reads)
 
 
 def _file_of(test_id: str) -> str:
@@ -119,10 +138,10 @@ def _digest(value: object) -> str:
 
 
 def _hash_files(checkout: Path) -> dict[str, str]:
-    """Return Git's mode and hash for each file that it does not ignore."""
+    """Return Git's mode and hash for each file that it does not ignore, except for the passes."""
     with tempfile.TemporaryDirectory() as scratch:
         environ = {**os.environ, "GIT_INDEX_FILE": f"{scratch}/index"}
         run("git", "add", "--all", cwd=checkout, env=environ)
         listing = run("git", "ls-files", "--stage", "-z", cwd=checkout, env=environ)
     entries = (entry.partition("\t") for entry in listing.split("\0") if entry)
-    return {path: mode_and_hash for mode_and_hash, _, path in entries}
+    return {path: mode_and_hash for mode_and_hash, _, path in entries if path != PASSES_FILE}

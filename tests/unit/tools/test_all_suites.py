@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from tools.all_suites import format_status, run_remaining
-from tools.process import run
-from tools.suite_passes import Batch, Inputs, PassRecords, split_into_batches
+from tools.all_suites import Observations, format_status, read_skipped_tests, run_remaining
+from tools.process import ToolError, run
+from tools.suite_passes import PASSES_FILE, Batch, Inputs, Pass, PassRecords, split_into_batches
 from tools.suites import read_suites
 
 README = "Some prose.\n\n```sh\netcd-dr restore\n```\n"
 READS = {
     "quick": set(),
-    "stores": {"docs/stores.md"},
+    "stores": {"docs/stores.md", "operator/etcd_dr/errors.py"},
     "restore/test_one": {"README.md#code"},
     "restore/test_two": {"tests/real/kubeadm/sites.py", "tests/real/test_one.py"},
 }
@@ -27,7 +29,7 @@ class Checkout:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory / "checkout"
-        self.records = PassRecords(directory / "records")
+        self.skipped: dict[str, list[str]] = {}
         self.environ: dict[str, str] = {}
         self.test_ids = {
             "quick": ["tests/unit/test_rule.py::test_a"],
@@ -51,6 +53,10 @@ class Checkout:
         (self.directory / path).parent.mkdir(parents=True, exist_ok=True)
         (self.directory / path).write_text(text)
 
+    @property
+    def records(self) -> PassRecords:
+        return PassRecords(self.directory)
+
     def inputs(self) -> Inputs:
         return Inputs(self.directory, self.environ)
 
@@ -58,13 +64,16 @@ class Checkout:
         suites = read_suites()
         return [batch for name, ids in self.test_ids.items() for batch in split_into_batches(suites[name], ids)]
 
+    def status(self) -> list[str]:
+        return format_status(self.batches(), self.records, self.inputs()).splitlines()
+
     def run(self, passes: Callable[[str], bool] = lambda _: True) -> list[str]:
         """Return the names of the batches that ran."""
         names = []
 
-        def run_batch(batch: Batch) -> set[str] | None:
+        def run_batch(batch: Batch) -> Observations | None:
             names.append(batch.name)
-            return READS[batch.name] if passes(batch.name) else None
+            return Observations(READS[batch.name], self.skipped.get(batch.name, [])) if passes(batch.name) else None
 
         run_remaining(self.batches(), self.records, read_inputs=self.inputs, run_batch=run_batch)
         return names
@@ -120,14 +129,31 @@ def test_pass_does_not_apply_to_another_kubernetes_version(checkout: Checkout) -
     assert checkout.run() == EVERYTHING
 
 
-def test_pass_applies_again_after_a_revert(checkout: Checkout) -> None:
+def test_committed_passes_apply_in_another_clone(checkout: Checkout, tmp_path: Path) -> None:
+    checkout.run(lambda name: name != "stores")
+    git = ("git", "-C", checkout.directory, "-c", "user.name=Test", "-c", "user.email=test@example.com")
+    run(*git, "add", "--all")
+    run(*git, "commit", "--no-gpg-sign", "--message=Record the passes")
+
+    run(*git, "clone", ".", tmp_path / "clone")
+    checkout.directory = tmp_path / "clone"
+
+    assert checkout.run() == ["stores"]
+
+
+def test_pass_lists_only_the_reads_that_are_not_always_inputs(checkout: Checkout) -> None:
     checkout.run()
-    checkout.write("operator/etcd_dr/errors.py", "changed")
-    checkout.run(lambda name: name == "stores")
 
-    checkout.write("operator/etcd_dr/errors.py", "original")
+    _, stores, *_ = checkout.batches()
+    assert checkout.records.last_pass(stores).reads == ["docs/stores.md"]
 
-    assert checkout.run() == []
+
+@pytest.mark.parametrize("text", ["<<<<<<< HEAD", "[]", '{"quick": {}}'])
+def test_invalid_passes_are_an_error(checkout: Checkout, text: str) -> None:
+    checkout.write(PASSES_FILE, text)
+
+    with pytest.raises(ToolError, match="Restore the file with Git"):
+        checkout.run()
 
 
 def test_failure_is_repeated_and_does_not_stop_the_run(checkout: Checkout) -> None:
@@ -165,21 +191,53 @@ def test_suite_without_tests_never_passes(checkout: Checkout) -> None:
     checkout.test_ids = {"restore": []}
 
     assert checkout.run() == []
-    assert format_status(checkout.batches(), checkout.records, checkout.inputs()).startswith("remaining")
+    assert checkout.status()[0].startswith("remaining")
 
 
 def test_status_estimates_the_remaining_time_from_earlier_passes(checkout: Checkout) -> None:
     quick, stores, *_ = checkout.batches()
-    checkout.records.add(quick, checkout.inputs(), reads=[], seconds=400)
-    checkout.records.add(stores, checkout.inputs(), reads=[], seconds=900)
+    for batch, seconds in ((quick, 400), (stores, 900)):
+        checkout.records.add(batch, Pass(checkout.inputs().digest(batch, []), seconds, skipped=[], reads=[]))
     checkout.write("docs/other.md", "changed")
 
-    status = format_status(checkout.batches(), checkout.records, checkout.inputs())
-
-    assert status.splitlines() == [
+    assert checkout.status() == [
         "remaining    7 min  quick",
         "passed      15 min  stores",
         "remaining           restore/test_one",
         "remaining           restore/test_two",
         "Remaining: 3 of 4. Expect 7 min for the 1 with a known duration.",
     ]
+
+
+def test_status_counts_the_skipped_tests(checkout: Checkout) -> None:
+    checkout.test_ids["stores"].append("tests/real/test_s3.py::test_b")
+    checkout.skipped["stores"] = ["tests.real.test_s3.test_b"]
+
+    checkout.run()
+
+    status = checkout.status()
+    assert status[1].endswith("stores (1 of 2 skipped)")
+    assert status[-2].startswith("Skipped tests: 1.")
+
+
+SKIPPING_TESTS = """
+import pytest
+
+def test_passes(): ...
+
+def test_skips(): pytest.skip()
+
+@pytest.mark.skip
+def test_marked(): ...
+
+@pytest.mark.xfail
+def test_fails_as_expected(): assert False
+"""
+
+
+def test_reads_the_skipped_tests_from_the_report_of_pytest(tmp_path: Path) -> None:
+    (tmp_path / "test_sample.py").write_text(SKIPPING_TESTS)
+    command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "--junit-xml=report.xml"]
+    subprocess.run(command, cwd=tmp_path, check=True)
+
+    assert read_skipped_tests(tmp_path / "report.xml") == ["test_sample.test_marked", "test_sample.test_skips"]
