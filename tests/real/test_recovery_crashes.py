@@ -21,6 +21,7 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.workflows.journal.lock import read_lock
 from real.peers.local_cluster import LocalCluster
 from real.recovery_driver import RecoveryDriver
+from real.slow_machine import LONG_HEALTH_TIMEOUTS
 
 pytestmark = pytest.mark.suite("crashes")
 
@@ -49,6 +50,12 @@ def surviving_directories(driver: RecoveryDriver) -> dict[str, Path]:
     return {"m1": driver.data_dir("m1"), "m2": driver.data_dir("m2"), "store": driver.directory / "store"}
 
 
+def choose_probe_timeout(driver: RecoveryDriver) -> None:
+    """Use the default timeout until m1's data is replaced. It starts without quorum, so every probe of it times out."""
+    driver.document["clusters"][0]["health"] = LONG_HEALTH_TIMEOUTS if driver.set_aside_directories("m1") else {}
+    driver.write()
+
+
 def reset_and_plan(driver: RecoveryDriver) -> Plan:
     """Recreate the failure and plan a restore. m1 runs without quorum, m2 is stopped, and m3 has lost its data."""
     driver.stop_all()
@@ -59,6 +66,7 @@ def reset_and_plan(driver: RecoveryDriver) -> Plan:
     for name, directory in surviving_directories(driver).items():
         shutil.copytree(driver.directory / "original" / name, directory)
     driver.start("m1")
+    choose_probe_timeout(driver)
     plan = driver.restore_plan()
     (driver.directory / "plan.json").write_text(json.dumps(plan_document(plan)))
     return plan
@@ -79,6 +87,7 @@ def killed_recoveries(driver: RecoveryDriver, *, every_entry: bool, include_fini
 
 def take_over(driver: RecoveryDriver, *args: str) -> None:
     """Run a `recover` command with --force-unlock, and assert that it succeeds and releases the lock."""
+    choose_probe_timeout(driver)
     result = driver.cli("recover", *args, "--force-unlock")
     assert result.status == 0, result.err
     assert read_lock(driver.snapshots.archive) is None
