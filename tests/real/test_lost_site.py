@@ -40,6 +40,7 @@ class SiteWithNodeAsEndpoint(ProductionSite):
 def join_worker(site: ProductionSite, worker: Machine, commands: list[str]) -> None:
     join = site.user(site.machines[0], "root").succeed("\n".join(commands)).stdout.splitlines()[-1]
     worker.run("sh", "-c", f"{join} --ignore-preflight-errors={IGNORED_PREFLIGHT_ERRORS}", seconds=400)
+    site.kubectl("wait", f"node/{worker.name}", "--for=create", "--timeout=110s")  # `kubeadm join` may return first.
     site.kubectl("wait", f"node/{worker.name}", "--for=condition=Ready", "--timeout=240s", seconds=270)
 
 
