@@ -201,6 +201,7 @@ class TalosResource:
 MACHINE_TYPE = ResourceKind("config", "MachineTypes.config.talos.dev")
 MACHINE_CONFIG = ResourceKind("config", "MachineConfigs.config.talos.dev", is_sensitive=True)
 ETCD_SPEC = ResourceKind("etcd", "EtcdSpecs.etcd.talos.dev")
+ETCD_MEMBERSHIP = ResourceKind("etcd", "EtcdMembershipStatuses.etcd.talos.dev")
 MACHINE_STATUS = ResourceKind("runtime", "MachineStatuses.runtime.talos.dev")
 TIME_STATUS = ResourceKind("runtime", "TimeStatuses.v1alpha1.talos.dev")
 CLUSTER_MEMBERS = ResourceKind("cluster", "Members.cluster.talos.dev")
@@ -236,6 +237,8 @@ class TalosReport:
 
     - `status`, `members`, `quorum_read` and `alarms` are the etcd member's responses to a health check.
     - `data_directory` describes /var/lib/etcd, and `etcd_volume` is its VolumeStatus.
+    - `membership` is the EtcdMembershipStatus, which exists since Talos 1.15. Such a node lists the etcd service only
+      after it has been bootstrapped or has joined a cluster (controllers/etcd/service.go).
     - `kubernetes_authority` is the key identifier of the CA that signed the certificate on port 6443.
     - `peer_sources` is queried only for a recovery.
     """
@@ -248,6 +251,7 @@ class TalosReport:
     time_status: ProbeResult[Mapping[str, Any]] = NOT_PROBED
     clock: ProbeResult[ClockReading] = NOT_PROBED
     etcd_spec: ProbeResult[Mapping[str, Any]] = NOT_PROBED
+    membership: ProbeResult[Mapping[str, Any]] = NOT_PROBED
     data_directory: ProbeResult[DataState] = NOT_PROBED
     mounts: ProbeResult[tuple[MountUsage, ...]] = NOT_PROBED
     cluster_members: ProbeResult[tuple[TalosResource, ...]] = NOT_PROBED
@@ -287,22 +291,45 @@ class TalosReport:
         return None if self.data_directory.value is None else not self.data_directory.value.is_empty
 
     @property
+    def membership_phase(self) -> str:
+        """`preparing`, `joining`, `learner`, `member`, `leaving` or `left`. Empty before Talos 1.15, or if unknown."""
+        return str(mapping_or_empty(self.membership.value).get("phase") or "")
+
+    @property
+    def membership_error(self) -> str:
+        """The reason why the last restore, join or promotion has failed. Empty before Talos 1.15."""
+        return str(mapping_or_empty(self.membership.value).get("error") or "")
+
+    @property
+    def is_waiting_for_cluster(self) -> bool:
+        """Whether the node has no data, and is in a state in which a known release accepts a bootstrap."""
+        return self.has_data is False and (self.etcd.state in RECOVERABLE_STATES or self.membership_phase == "joining")
+
+    @property
     def has_stopped_joining(self) -> bool:
         """Whether the node has no data, and needs a reboot to look for a cluster again."""
-        return self.has_data is False and self.etcd.state in ("Failed", "Finished")
+        return self.has_data is False and (self.etcd.state in ("Failed", "Finished") or self.membership_phase == "left")
+
+    @property
+    def etcd_summary(self) -> str:
+        """The state of etcd in Talos' own words."""
+        parts = []
+        if self.etcd.state:
+            parts.append(f"etcd is {self.etcd.state}: {self.etcd.latest_event_message}")
+        if self.membership_phase:
+            error = f": {self.membership_error}" if self.membership_error else ""
+            parts.append(f"the etcd membership is in phase {self.membership_phase}{error}")
+        return "; ".join(parts) or "Talos reports no state for etcd"
 
     @property
     def wipe_labels(self) -> tuple[str, ...]:
-        """The labels of the partitions to wipe in order to delete etcd's data.
-
-        Since Talos 1.14, etcd can have a dedicated partition in addition to EPHEMERAL.
-        """
-        is_dedicated = mapping_or_empty(self.etcd_volume.value).get("type") == "partition"
-        return (EPHEMERAL, ETCD_VOLUME) if is_dedicated else (EPHEMERAL,)
+        """The label of the partition that has etcd's data. A reset wipes nothing else (v1alpha1_server.go, Reset)."""
+        return (ETCD_VOLUME,) if self.has_etcd_volume else (EPHEMERAL,)
 
     @property
     def has_etcd_volume(self) -> bool:
-        return ETCD_VOLUME in self.wipe_labels
+        """Whether etcd has its own partition, which is possible since Talos 1.14."""
+        return mapping_or_empty(self.etcd_volume.value).get("type") == "partition"
 
     def mount(self, mount_point: str) -> MountUsage | None:
         return next((mount for mount in self.mounts.value or () if mount.mounted_on == mount_point), None)

@@ -120,6 +120,7 @@ TALOS_QUERIES: Mapping[str, TalosQuery] = {
     "time_status": _resource_query(talos.TIME_STATUS, "node"),
     "clock": lambda node, timeout: node.clock_reading(deadline=timeout),
     "etcd_spec": _resource_query(talos.ETCD_SPEC, "etcd"),
+    "membership": _resource_query(talos.ETCD_MEMBERSHIP, "etcd"),
     "etcd_volume": _resource_query(talos.VOLUME_STATUSES, talos.ETCD_VOLUME),
     "cluster_members": _resource_list_query(talos.CLUSTER_MEMBERS),
     "node_statuses": _resource_list_query(talos.NODE_STATUSES),

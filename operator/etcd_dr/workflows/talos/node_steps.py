@@ -78,6 +78,7 @@ _BASE_QUERIES = (
     "machine_type",
     "mounts",
     "etcd_spec",
+    "membership",
     "etcd_volume",
     "data_directory",
     "machine_status",
