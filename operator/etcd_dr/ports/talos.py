@@ -121,6 +121,12 @@ class TalosAdmin(TalosNode, Protocol):
 
     def remove_member(self, member_id: int, *, deadline: float) -> None: ...
 
+    def leave_cluster(self, *, deadline: float) -> None:
+        """Remove this node's member from the cluster, stop etcd and delete its data directory. No volume is wiped.
+
+        The cluster must have quorum, and the last member cannot leave. The node does not join again until it reboots.
+        """
+
     def defragment(self, *, deadline: float) -> None:
         """Defragment the member, which is unavailable meanwhile. Requires the os:operator role."""
 

@@ -309,6 +309,9 @@ class GrpclibTalosNode:
             "EtcdRemoveMemberByID", machine_pb2.EtcdRemoveMemberByIDRequest(member_id=member_id), deadline
         )
 
+    def leave_cluster(self, *, deadline: float) -> None:
+        self._call_machine("EtcdLeaveCluster", machine_pb2.EtcdLeaveClusterRequest(), deadline)
+
     def defragment(self, *, deadline: float) -> None:
         self._call_machine("EtcdDefragment", _EMPTY_REQUEST, deadline)
 
