@@ -3,7 +3,7 @@
 The versions come from these files at the release tags:
 
 - Kubernetes: cmd/kubeadm/app/constants/constants.go (SupportedEtcdVersion).
-- Talos: pkg/machinery/constants (DefaultEtcdVersion), and the release notes for the newest releases.
+- Talos: pkg/machinery/constants (DefaultEtcdVersion).
 - RKE2, which uses the same etcd as k3s: scripts/version.sh.
 """
 
@@ -31,8 +31,9 @@ TALOS_RELEASES: Mapping[int, Sequence[tuple[int, str]]] = {
     10: ((0, "3.5.21"), (9, "3.5.26")),
     11: ((0, "3.6.4"), (3, "3.6.5")),
     12: ((0, "3.6.7"), (5, "3.6.8"), (7, "3.6.9"), (8, "3.6.11"), (12, "3.6.14")),
-    13: ((0, "3.6.9"), (1, "3.6.11"), (4, "3.6.12")),
-    14: ((0, "3.7.1"), (4, "3.7.2"), (7, "3.7.4")),
+    13: ((0, "3.6.9"), (1, "3.6.11"), (4, "3.6.12"), (10, "3.6.14")),
+    14: ((0, "3.7.1"), (3, "3.7.2"), (5, "3.7.3"), (7, "3.7.4"), (9, "3.7.5")),
+    15: ((0, "3.7.5"),),
 }
 K3S_RELEASES: Mapping[int, Sequence[tuple[int, str]]] = {
     27: ((0, "3.5.7"), (5, "3.5.9"), (15, "3.5.13")),
