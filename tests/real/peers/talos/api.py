@@ -43,6 +43,7 @@ class MachineApi:
             "EtcdAlarmDisarm": etcd.alarm_disarm,
             "EtcdAlarmList": etcd.alarm_list,
             "EtcdDefragment": etcd.defragment,
+            "EtcdLeaveCluster": etcd.leave_cluster,
             "EtcdMemberList": etcd.member_list,
             "EtcdRecover": etcd.recover,
             "EtcdRemoveMemberByID": etcd.remove_member,

@@ -7,9 +7,10 @@ import ssl
 from contextlib import closing
 from typing import Any
 
+import yaml
 from grpclib.client import Channel
 
-from etcd_dr.adapters.talos.proto import common_pb2, machine_grpc, machine_pb2
+from etcd_dr.adapters.talos.proto import common_pb2, machine_grpc, machine_pb2, state_grpc, state_pb2
 from real.peers.talos.node import API_PORT
 
 _TIMEOUT_SECONDS = 60.0
@@ -23,17 +24,27 @@ class MachineClient:
         self._address = address
         self._context = context
 
-    def call(self, method: str, request: Any = None) -> Any:
+    def call(self, method: str, request: Any = None, *, timeout_seconds: float = _TIMEOUT_SECONDS) -> Any:
         """Call a gRPC method and return its response. Streamed requests and responses are lists."""
 
         async def run() -> Any:
             with closing(Channel(self._address, API_PORT, ssl=self._context)) as channel:
                 stub_method = getattr(machine_grpc.MachineServiceStub(channel), method)
                 return await stub_method(
-                    stub_method.request_type() if request is None else request, timeout=_TIMEOUT_SECONDS
+                    stub_method.request_type() if request is None else request, timeout=timeout_seconds
                 )
 
         return asyncio.run(run())
+
+    def resources(self, namespace: str, kind: str, *, metadata: dict[str, str] | None = None) -> dict[str, Any]:
+        """Return the specs of all resources of one type, by ID."""
+        request = state_pb2.ListRequest(namespace=namespace, type=kind)
+
+        async def run() -> Any:
+            with closing(Channel(self._address, API_PORT, ssl=self._context)) as channel:
+                return await state_grpc.StateStub(channel).List(request, metadata=metadata, timeout=_TIMEOUT_SECONDS)
+
+        return {row.resource.metadata.id: yaml.safe_load(row.resource.spec.yaml_spec) for row in asyncio.run(run())}
 
     def download(self, method: str) -> bytes:
         """Return the concatenated payload of a `common.Data` stream."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import secrets
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any
 
@@ -20,6 +21,7 @@ from etcd_dr.adapters.talos.proto import common_pb2, machine_pb2
 from real.peers.talos.calls import Call, CallError, unknown
 from real.peers.talos.etcd_rpc import CONNECTION_ERRORS, EtcdClient
 from real.peers.talos.etcd_service import StartMode
+from real.peers.talos.leaving import leave_cluster
 from real.peers.talos.machine import Machine
 from real.peers.talos.node import RECOVERY_SNAPSHOT
 
@@ -61,13 +63,16 @@ class EtcdCalls:
     async def recover(self, call: Call, chunks: AsyncIterator[common_pb2.Data]) -> machine_pb2.EtcdRecoverResponse:
         """Store the upload as the recovery snapshot, replacing any previous one. A partial upload is deleted."""
         snapshot = self._node.path(RECOVERY_SNAPSHOT)
-        if not snapshot.parent.is_dir():
+        if not self._node.has_mounted_volumes or not snapshot.parent.is_dir():
             raise CallError(Status.FAILED_PRECONDITION, "etcd service is not ready for recovery yet")
         self._check_control_plane("etcd recover")
+        upload = snapshot
+        if self._node.release.uploads_atomically:
+            upload = snapshot.with_name(f"{snapshot.name}.{secrets.randbelow(1 << 32)}")
         received = 0
         is_complete = False
         try:
-            with snapshot.open("wb") as file:
+            with upload.open("wb") as file:
                 async for chunk in chunks:
                     breaks_at = self._node.faults.recover_breaks_at
                     if chunk.ByteSize() > _LARGEST_MESSAGE:
@@ -79,31 +84,53 @@ class EtcdCalls:
                         raise CallError(Status.UNAVAILABLE, "error reading from server: EOF")
                     if received > self._node.free_bytes:
                         raise unknown(f"error writing snapshot: write {RECOVERY_SNAPSHOT}: no space left on device")
+            upload.replace(snapshot)
             is_complete = True
         finally:
             if not is_complete:
-                snapshot.unlink(missing_ok=True)
+                upload.unlink(missing_ok=True)
         return machine_pb2.EtcdRecoverResponse(messages=[machine_pb2.EtcdRecover()])
 
     async def bootstrap(self, call: Call, request: machine_pb2.BootstrapRequest) -> machine_pb2.BootstrapResponse:
         """Start a new cluster on this node, optionally from the uploaded snapshot, which is only validated later."""
-        faults = self._node.faults
-        etcd = self._machine.etcd
+        node = self._node
+        if not node.has_mounted_volumes:  # Talos checks that the `cri` service is healthy.
+            raise CallError(Status.FAILED_PRECONDITION, "bootstrap is not available yet")
+        if not node.is_control_plane and not node.release.worker_bootstrap_is_unimplemented:
+            raise CallError(Status.FAILED_PRECONDITION, "bootstrap can only be performed on a control plane node")
         self._check_control_plane("bootstrap")
-        if faults.clock_is_unsynced:
-            await asyncio.sleep(self._node.settings.timings.time_sync_wait)
+        if node.faults.clock_is_unsynced:
+            await asyncio.sleep(node.settings.timings.time_sync_wait)
             raise CallError(Status.FAILED_PRECONDITION, "time is not in sync yet")
+        if node.faults.bootstrap_refusal is not None and node.etcd_directory_is_empty:
+            raise CallError(node.faults.bootstrap_refusal, "bootstrap is not possible in this state")
+        mode = StartMode(bootstrap=True, recover=request.recover_etcd, skip_hash_check=request.recover_skip_hash_check)
+        if self._machine.membership is None:
+            await self._restart_service(mode)
+        else:
+            self._machine.membership.request_bootstrap(mode)
+        return machine_pb2.BootstrapResponse(messages=[machine_pb2.Bootstrap()])
+
+    async def _restart_service(self, mode: StartMode) -> None:
+        etcd = self._machine.etcd
         if not self._node.etcd_directory_is_empty:
             raise CallError(Status.ALREADY_EXISTS, "etcd data directory is not empty")
         await etcd.stop()
         etcd.history.enter("Finished", "Bootstrap requested")
         if not self._node.etcd_directory_is_empty:
             raise unknown("etcd data directory is not empty")
-        recover = request.recover_etcd
-        skip_hash_check = request.recover_skip_hash_check
-        etcd.load(StartMode(bootstrap=True, recover=recover, skip_hash_check=skip_hash_check))
+        etcd.load(mode)
         etcd.start()
-        return machine_pb2.BootstrapResponse(messages=[machine_pb2.Bootstrap()])
+
+    async def leave_cluster(
+        self, call: Call, request: machine_pb2.EtcdLeaveClusterRequest
+    ) -> machine_pb2.EtcdLeaveClusterResponse:
+        self._check_control_plane("etcd leave")
+        if self._machine.membership is None:
+            await leave_cluster(self._node, self._machine.etcd)
+        else:
+            await self._machine.membership.leave()
+        return machine_pb2.EtcdLeaveClusterResponse(messages=[machine_pb2.EtcdLeaveCluster()])
 
     async def member_list(
         self, call: Call, request: machine_pb2.EtcdMemberListRequest

@@ -66,9 +66,10 @@ class EtcdClient:
             await self._unary("Maintenance/Alarm", request)
         return list(response.alarms)
 
-    async def check_quorum(self) -> None:
-        """Perform the linearizable read that Talos uses as a health check (internal/pkg/etcd, ValidateQuorum)."""
-        await self._unary("KV/Range", rpc_pb2.RangeRequest(key=b"health"))
+    async def check_quorum(self) -> int:
+        """Perform the read that Talos uses as a health check (internal/pkg/etcd, ValidateQuorum). Return the member ID."""
+        response = await self._unary("KV/Range", rpc_pb2.RangeRequest(key=b"health"))
+        return int(response.header.member_id)
 
     async def put(self, key: bytes, value: bytes) -> int:
         """Write one key and return its revision."""
@@ -91,6 +92,9 @@ class EtcdClient:
 
     async def remove(self, member_id: int) -> None:
         await self._unary("Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=member_id), REQUIRE_LEADER)
+
+    async def update_peer_urls(self, member_id: int, peer_urls: list[str]) -> None:
+        await self._unary("Cluster/MemberUpdate", rpc_pb2.MemberUpdateRequest(ID=member_id, peerURLs=peer_urls))
 
     async def defragment(self) -> None:
         await self._unary("Maintenance/Defragment", rpc_pb2.DefragmentRequest())

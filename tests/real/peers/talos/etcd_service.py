@@ -3,9 +3,10 @@
     Starting -> Waiting (for …) -> Preparing (pre stage) -> Preparing (runner) -> Running <-> Waiting (after a crash)
 
 - Event messages are copied from Talos.
-- A failed pre stage is only retried after a bootstrap or a reboot.
+- Up to Talos 1.14, a failed pre stage is only retried after a bootstrap or a reboot.
+- Since 1.15, membership.py joins or restores and then calls `launch`. The pre stage only pulls the image.
 - `load` clears the events in ServiceList, as Talos does during a bootstrap.
-- The health check is a linearizable read.
+- The health check is a linearizable read. When it starts to succeed, the member advertises its current address.
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ from etcd_dr import linux
 from etcd_dr.adapters.programs import log_tail, start_child
 from real.peers.local_cluster import ClusterSettings
 from real.peers.talos.etcd_rpc import CONNECTION_ERRORS, EtcdClient
-from real.peers.talos.joining import RetryErrors, join_cluster, request_promotion
+from real.peers.talos.joining import Learner, RetryErrors, join_cluster, request_promotion
 from real.peers.talos.node import ETCD_DIRECTORY, Node
 from real.peers.talos.restoring import PreStageFailed, recover_from_snapshot
 from real.peers.talos.service_history import ServiceEvent, ServiceHistory
 
 _CHECKS_PER_CONNECTION = 10  # A TLS handshake for each of the frequent checks would dominate the CPU time.
-_CONDITIONS = ("volumes /var/lib, ETCD to be mounted", 'service "cri" to be "up"', "time sync", "network", "etcd spec")
+_CONDITIONS = ("volumes /var/lib, ETCD to be mounted", 'service "cri" to be "up"', "time sync", "network")
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +53,11 @@ class EtcdService:
         self._node = node
         self._on_change = on_change
         self._mode = StartMode()
-        self._learner_id: int | None = None
+        self._learner: Learner | None = None
+        self._launch_arguments: list[str] | None = None
+        self._reported_member_id = 0
+        self.is_loaded = False
+        self.process_starts = 0
         self._is_in_pre_stage = False
         self._cancel_reason = ""
         self._lost_power = False
@@ -64,10 +69,29 @@ class EtcdService:
     def is_healthy(self) -> bool:
         return self.history.is_healthy
 
+    @property
+    def member_id(self) -> int:
+        """The member's ID while it is healthy, and otherwise 0 (controllers/etcd/member.go)."""
+        return self._reported_member_id if self.is_healthy else 0
+
+    def unload(self) -> None:
+        """Remove the service from ServiceList and clear its history. The service must be stopped."""
+        self.is_loaded = False
+        self._launch_arguments = None
+        self.history = ServiceHistory("etcd", on_change=self._on_change)
+
     def load(self, mode: StartMode | None = None) -> None:
         """Reset the service and its history. The service must be stopped."""
+        self.unload()
         self._mode = mode or StartMode()
-        self.history = ServiceHistory("etcd", on_change=self._on_change)
+        self.is_loaded = True
+
+    def launch(self, arguments: list[str]) -> None:
+        """Start etcd with these `--initial-cluster*` flags, and keep the history (controllers/etcd/service.go)."""
+        self.is_loaded = True
+        self._launch_arguments = arguments
+        self._learner = None
+        self.start()
 
     def start(self) -> None:
         """Start the service in the background."""
@@ -95,44 +119,53 @@ class EtcdService:
 
     async def cut_power(self) -> None:
         """Kill the process without recording an event."""
-        if self._run_task is None or self._run_task.done():
-            return
         self._lost_power = True
-        self._run_task.cancel()
-        await asyncio.gather(self._run_task, return_exceptions=True)
+        if self._run_task is not None:
+            self._run_task.cancel()
+            await asyncio.gather(self._run_task, return_exceptions=True)
+        await self._stop_process()  # The process outlives the task if the power fails during a graceful stop.
 
     async def _run(self) -> None:
         node = self._node
-        await self._wait_for_conditions()
-        self.history.enter("Preparing", "Running pre state")
-        self._is_in_pre_stage = True
-        try:
-            arguments = await self._pre_stage()
-        except PreStageFailed as error:
-            self.history.enter("Failed", f"Failed to run pre stage: {error}")
-            return
-        except asyncio.CancelledError as error:
-            self._cancel_reason = str(error) or "context canceled"
-            raise
-        finally:
-            self._is_in_pre_stage = False
+        while (arguments := await self._prepare()) is None:
+            if not node.release.has_membership_controller:
+                return
+            await asyncio.sleep(node.settings.timings.failed_service_retry)
+            self.history.enter("Starting", "Starting service")
         self.history.enter("Preparing", "Creating service runner")
         self.history.reset_health()
         async with contextlib.AsyncExitStack() as stack:
             stack.push_async_callback(self._stop_process)
             self._run_in_background(stack, self._monitor_health())
-            if self._learner_id is not None:
-                self._run_in_background(stack, request_promotion(node, self._learner_id))
+            if self._learner is not None:
+                self._run_in_background(stack, request_promotion(node, self._learner))
             while True:
                 await self._run_process(arguments)
                 await asyncio.sleep(node.settings.timings.restart_after)
+
+    async def _prepare(self) -> list[str] | None:
+        """Return the result of the pre stage, or None if it failed."""
+        await self._wait_for_conditions()
+        self._node.path(ETCD_DIRECTORY).mkdir(mode=0o700, exist_ok=True)
+        self.history.enter("Preparing", "Running pre state")
+        self._is_in_pre_stage = True
+        try:
+            return await self._pre_stage()
+        except PreStageFailed as error:
+            self.history.enter("Failed", f"Failed to run pre stage: {error}")
+            return None
+        except asyncio.CancelledError as error:
+            self._cancel_reason = str(error) or "context canceled"
+            raise
+        finally:
+            self._is_in_pre_stage = False
 
     def _run_in_background(self, stack: contextlib.AsyncExitStack, coroutine: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(coroutine)
         stack.callback(task.cancel)
 
     async def _wait_for_conditions(self) -> None:
-        pending = list(_CONDITIONS)
+        pending = list(_CONDITIONS if self._launch_arguments is not None else (*_CONDITIONS, "etcd spec"))
         last_message = ""
         while pending:
             message = f"Waiting for {', '.join(pending)}"
@@ -147,8 +180,10 @@ class EtcdService:
         """Prepare the data directory and return etcd's `--initial-cluster*` flags. Raises PreStageFailed."""
         node = self._node
         mode = self._mode
-        self._learner_id = None
+        self._learner = None
         await self._pull_image()
+        if self._launch_arguments is not None:
+            return self._launch_arguments
         # An init node never restores, because it uses a different code path (services/etcd.go, argsForInit).
         if mode.recover and node.machine_type != "init":
             await recover_from_snapshot(node, skip_hash_check=mode.skip_hash_check)
@@ -158,8 +193,8 @@ class EtcdService:
             return ["--initial-cluster-state=new", f"--initial-cluster={mode.initial_cluster}"]
         if mode.bootstrap or node.machine_type == "init":
             return ["--initial-cluster-state=new", f"--initial-cluster={node.initial_cluster}"]
-        initial_cluster, self._learner_id = await join_cluster(node)
-        return ["--initial-cluster-state=existing", f"--initial-cluster={initial_cluster}"]
+        self._learner = await join_cluster(node)
+        return ["--initial-cluster-state=existing", f"--initial-cluster={self._learner.initial_cluster}"]
 
     async def _pull_image(self) -> None:
         """Retry while the image pull fault is set. Raises PreStageFailed after the timeout."""
@@ -179,6 +214,7 @@ class EtcdService:
         node = self._node
         await self._start_process(arguments)
         assert self.process is not None
+        self.process_starts += 1
         self.history.enter("Running", f"Started task etcd (PID {self.process.pid}) for container etcd")
         code = await self.process.wait()
         if code == 0:
@@ -214,20 +250,34 @@ class EtcdService:
     async def _monitor_health(self) -> None:
         timings = self._node.settings.timings
         await asyncio.sleep(timings.health_delay)
+        is_advertised = False
         while True:
             async with self._node.etcd_client() as client:
                 for _ in range(_CHECKS_PER_CONNECTION):
                     error = await self._check_health(client)
                     self.history.record_health(is_healthy=error is None, message=error or "")
+                    is_advertised = error is None and (is_advertised or await self._advertise_peer_url(client))
                     await asyncio.sleep(timings.health_interval)
                     if error is not None:
                         break
+
+    async def _advertise_peer_url(self, client: EtcdClient) -> bool:
+        """Update the member's peer URL (controllers/etcd/advertised_peer.go), and return whether it is now current."""
+        peer_urls = [self._node.peer_url]
+        try:
+            async with asyncio.timeout(self._node.settings.timings.health_timeout):
+                for member in await client.members():
+                    if self._reported_member_id == member.ID and list(member.peerURLs) != peer_urls:
+                        await client.update_peer_urls(member.ID, peer_urls)
+        except (GRPCError, *CONNECTION_ERRORS):
+            return False
+        return True
 
     async def _check_health(self, client: EtcdClient) -> str | None:
         try:
             async with asyncio.timeout(self._node.settings.timings.health_timeout):
                 await client.wait_until_listening()
-                await client.check_quorum()
+                self._reported_member_id = await client.check_quorum()
         except GRPCError as error:
             return error.message or str(error.status)
         except CONNECTION_ERRORS:

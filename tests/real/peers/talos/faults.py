@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from grpclib.const import Status
+
 
 @dataclass(slots=True)
 class Faults:
@@ -23,6 +25,8 @@ class Faults:
     """EtcdRecover fails with Unavailable after receiving this many bytes."""
     restore_fails_with: str | None = None
     """The restore fails with this message after copying the database, as it would on a full disk."""
+    restore_is_stalled: bool = False
+    """The restore does not start until the fault is cleared, as if the snapshot were very large."""
     image_pull_fails_with: str | None = None
     """The image pull fails with this message. Talos keeps retrying."""
     is_never_promoted: bool = False
@@ -31,6 +35,10 @@ class Faults:
     """The join loop finds no control plane endpoint."""
     clock_is_unsynced: bool = False
     """TimeStatus reports an unsynchronized clock, Bootstrap fails, and etcd waits for time sync after a boot."""
+    boot_is_stalled: bool = False
+    """After the next boot, the API responds, but /var is empty and most services are missing until this is cleared."""
+    boot_skips_etcd: bool = False
+    """Since Talos 1.15, the stage becomes `running` without waiting for a member with data. Real nodes race here."""
     hanging_calls: set[str] = field(default_factory=set)
     """The methods that never respond, such as `ServiceList`."""
     blocked_calls: list[str] = field(default_factory=list)
@@ -49,3 +57,11 @@ class Faults:
     """The Kubernetes node is NotReady with this message."""
     pending_csr_signers: list[str] = field(default_factory=list)
     """The signer names of this node's pending certificate signing requests."""
+
+    # The remaining faults describe an imaginary release after 1.15.
+    waiting_phase: str = "joining"
+    """The membership phase that an empty node reports while it waits for a cluster."""
+    has_no_membership_status: bool = False
+    """EtcdMembershipStatuses is an unknown resource type."""
+    bootstrap_refusal: Status | None = None
+    """An empty node rejects Bootstrap with this status. A node with data still responds with AlreadyExists."""

@@ -65,6 +65,18 @@ def apply_patches(talosctl: Path, text: str, patches: Sequence[Patch]) -> str:
     return "---\n".join([patched, *map(yaml.safe_dump, newer_documents.values())])
 
 
+def with_user_volume(text: str, name: str, kind: str, *, release: TalosRelease) -> str:
+    """Return the configuration with a UserVolumeConfig. Raises ValueError if the release lacks this kind of volume."""
+    if not (release.has_user_directory_volumes if kind == "directory" else release.has_directory_volumes):
+        raise ValueError(f"Talos {release.tag} has no user volumes of the type {kind}")
+    if kind == "directory":
+        volume = document("UserVolumeConfig", name=name, volumeType=kind)
+    else:
+        provisioning = {"diskSelector": {"match": "!system_disk"}, "minSize": "1GiB"}
+        volume = document("UserVolumeConfig", name=name, provisioning=provisioning)
+    return f"{text}---\n{yaml.safe_dump(volume)}"
+
+
 def installer_image(release: str) -> str:
     return f"ghcr.io/siderolabs/installer:{TalosRelease.parse(release).tag}"
 

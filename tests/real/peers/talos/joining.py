@@ -1,7 +1,8 @@
 """Joins a node to a running cluster as a learner, then promotes it (services/etcd.go).
 
-An existing member with the same name is considered stale and is removed. A node requests promotion in the background
-for a limited time, and only if it joined since its last boot. A learner that reboots therefore stays a learner.
+An existing member with the same name is considered stale and is removed. Up to Talos 1.14, a node requests promotion in
+the background for a limited time, and only if it joined since its last boot. A learner that reboots therefore stays a
+learner. Since 1.15, membership.py repeats `add_learner` and `promote`.
 
 As in Talos 1.14, a join that is interrupted by a leader election is resumed, so that elections do not affect tests.
 """
@@ -9,13 +10,32 @@ As in Talos 1.14, a join that is interrupted by a leader election is resumed, so
 from __future__ import annotations
 
 import asyncio
+import itertools
+from collections.abc import Iterator
+from dataclasses import dataclass
 
 from grpclib import GRPCError
 
-from etcd_dr.adapters.etcd.proto import rpc_pb2
+from real.peers.talos.cluster_access import DEADLINE_EXCEEDED, ClusterError, call_any_member, list_members
 from real.peers.talos.etcd_rpc import CONNECTION_ERRORS, EtcdClient
-from real.peers.talos.node import Node
+from real.peers.talos.node import CLIENT_PORT, Node
 from real.peers.talos.restoring import PreStageFailed
+
+WAITING_TO_JOIN = (
+    "etcd is waiting to join the cluster, if this node is the first node in the cluster, please run "
+    "`talosctl bootstrap` against one of the following IPs"
+)
+_NOT_IN_SYNC = "etcdserver: can only promote a learner member which is in sync with leader"
+_PROMOTION_SECONDS = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class Learner:
+    """The result of a join. `voters` are the addresses of the voting members at that time."""
+
+    member_id: int
+    initial_cluster: str
+    voters: tuple[str, ...]
 
 
 class RetryErrors:
@@ -40,15 +60,8 @@ class RetryErrors:
         return f"{len(errors)} error(s) occurred:" + "".join(f"\n\t{error}" for error in errors)
 
 
-class _JoinFailed(Exception):
-    """A single attempt to join failed."""
-
-
-async def join_cluster(node: Node) -> tuple[str, int]:
-    """Add this node as a learner, and return the `--initial-cluster` value and the learner's ID.
-
-    RetryErrors until the join timeout, then raises PreStageFailed.
-    """
+async def join_cluster(node: Node) -> Learner:
+    """Add this node as a learner. Retries until the join timeout, then raises PreStageFailed."""
     timings = node.settings.timings
     errors = RetryErrors(node)
     now = asyncio.get_running_loop().time
@@ -59,15 +72,12 @@ async def join_cluster(node: Node) -> tuple[str, int]:
         while True:
             if now() >= next_reminder:
                 next_reminder = now() + timings.join_log_interval
-                node.log(
-                    "etcd is waiting to join the cluster, if this node is the first node in the cluster, please run "
-                    "`talosctl bootstrap` against one of the following IPs:"
-                )
+                node.log(f"{WAITING_TO_JOIN}:")
                 node.log(f"[{node.address}]")
             try:
                 async with asyncio.timeout(timings.join_attempt_timeout):
-                    return await _attempt(node)
-            except _JoinFailed as error:
+                    return await add_learner(node, wait_seconds=0)
+            except ClusterError as error:
                 errors.add(str(error))
             except TimeoutError:
                 errors.add("timeout")
@@ -78,69 +88,97 @@ async def join_cluster(node: Node) -> tuple[str, int]:
         raise asyncio.CancelledError(f"{failed}: {errors.summary('context canceled')}") from error
 
 
-async def _attempt(node: Node) -> tuple[str, int]:
-    client, members = await _connect_to_any_member(node)
-    async with client:
+async def add_learner(node: Node, *, wait_seconds: float) -> Learner:
+    """Make one attempt to join, which takes `wait_seconds` if no member is listening. Raises ClusterError."""
+    if node.faults.never_joins or not node.control_planes():
+        raise ClusterError("no controlplane endpoints discovered yet")
+    peers = [peer for peer in node.control_planes() if peer != node.address]
+    members = await list_members(node, peers, wait_seconds=wait_seconds)
+
+    async def add(client: EtcdClient) -> int:
+        for member in members:
+            if member.name == node.hostname:
+                await client.remove(member.ID)
+            elif member.isLearner and not member.name and node.peer_url in member.peerURLs:
+                return int(member.ID)
+        return await client.add_learner([node.peer_url])
+
+    try:
+        learner_id = await call_any_member(node, peers, add, wait_seconds=wait_seconds)
+    except ClusterError as error:
+        raise ClusterError(f"error adding member: {error}") from error
+    members = await list_members(node, peers, wait_seconds=wait_seconds)
+    names = [(node.hostname if learner_id == member.ID else member.name, member.peerURLs) for member in members]
+    voter_urls = [url for member in members if not member.isLearner for url in member.clientURLs]
+    return Learner(
+        learner_id,
+        initial_cluster=",".join(f"{name}={url}" for name, urls in names for url in urls),
+        voters=tuple(url.removeprefix("https://").rpartition(":")[0] for url in voter_urls),
+    )
+
+
+async def promote(node: Node, learner: Learner) -> None:
+    """Request promotion once from each voter and each other endpoint, until it succeeds. Raises ClusterError."""
+    errors = []
+    for address in dict.fromkeys((*learner.voters, *node.control_planes())):
+        if address == node.address:
+            continue
+        if node.faults.is_never_promoted:
+            errors.append(f"{address}:{CLIENT_PORT}: {_NOT_IN_SYNC}")
+            continue
         try:
-            for member in members:
-                if member.name == node.hostname:
-                    await client.remove(member.ID)
-            unstarted_ids = [member.ID for member in members if not member.name and node.peer_url in member.peerURLs]
-            learner_id = unstarted_ids[0] if unstarted_ids else await client.add_learner([node.peer_url])
-            members = await client.members()
-        except GRPCError as error:
-            raise _JoinFailed(f"error adding member: {error.message}") from error
-        except CONNECTION_ERRORS as error:
-            raise _JoinFailed(f"error adding member: {error}") from error
-    peers = [(node.hostname if learner_id == member.ID else member.name, member.peerURLs) for member in members]
-    return ",".join(f"{name}={url}" for name, urls in peers for url in urls), learner_id
+            async with asyncio.timeout(_PROMOTION_SECONDS):
+                await call_any_member(node, [address], lambda client: client.promote(learner.member_id), wait_seconds=0)
+        except (ClusterError, TimeoutError) as error:
+            if str(error).endswith("can only promote a learner member"):  # An earlier request succeeded.
+                return
+            errors.append(f"{address}:{CLIENT_PORT}: {str(error) or DEADLINE_EXCEEDED}")
+        else:
+            return
+    raise ClusterError("\n".join(errors) or "no endpoints")
 
 
-async def _connect_to_any_member(node: Node) -> tuple[EtcdClient, list[rpc_pb2.Member]]:
-    """Return a connection to the first member that responds, and its member list. The caller closes the connection."""
-    addresses = [] if node.faults.never_joins else [peer for peer in node.control_planes() if peer != node.address]
-    reason = "no controlplane endpoints discovered yet"
-    for address in addresses:
-        client = node.etcd_client(address)
-        try:
-            return client, await client.members()
-        except GRPCError as error:
-            reason = f"error getting etcd member list: {error.message}"
-        except CONNECTION_ERRORS as error:
-            reason = f"error getting etcd member list: {error}"
-        client.close()
-    raise _JoinFailed(reason)
-
-
-async def request_promotion(node: Node, learner_id: int) -> None:
-    """Request promotion from each control-plane endpoint in turn, until it succeeds or times out.
-
-    Up to Talos 1.13, an endpoint without etcd uses up the rest of an attempt, and the next attempt continues with the
-    following endpoint (siderolabs/talos#14097).
-    """
+async def request_promotion(node: Node, learner: Learner) -> None:
+    """Request promotion until it succeeds or times out."""
     if node.faults.is_never_promoted:
         return
     timings = node.settings.timings
     now = asyncio.get_running_loop().time
-    requests = 0
     deadline = now() + timings.promote_timeout
     errors = RetryErrors(node)
+    turns = itertools.count()
     while now() < deadline:
-        endpoints = node.control_planes()
-        attempt_deadline = now() + timings.promote_attempt_timeout
-        reason = ""
-        for _ in endpoints:
-            if now() >= attempt_deadline:
-                break
-            error = await _try_promotion(node, endpoints[requests % len(endpoints)], learner_id, until=attempt_deadline)
-            requests += 1
-            if error is None:
-                node.log("successfully promoted etcd member")
-                return
-            reason = error
-        errors.add(reason)
+        try:
+            if node.release.promotes_through_voters:
+                await promote(node, learner)
+            else:
+                await _promote_in_turns(node, learner.member_id, turns)
+        except ClusterError as error:
+            errors.add(str(error))
+        else:
+            node.log("successfully promoted etcd member")
+            return
         await asyncio.sleep(timings.promote_interval)
     node.log(f"failed promoting member: {errors.summary('timeout')}")
+
+
+async def _promote_in_turns(node: Node, learner_id: int, turns: Iterator[int]) -> None:
+    """Try each control-plane endpoint in turn. Raises ClusterError.
+
+    An endpoint without etcd uses up the rest of an attempt, and the next attempt continues with the following endpoint
+    (siderolabs/talos#14097).
+    """
+    now = asyncio.get_running_loop().time
+    deadline = now() + node.settings.timings.promote_attempt_timeout
+    endpoints = node.control_planes()
+    error: str | None = ""
+    for _ in endpoints:
+        if now() >= deadline:
+            break
+        error = await _try_promotion(node, endpoints[next(turns) % len(endpoints)], learner_id, until=deadline)
+        if error is None:
+            return
+    raise ClusterError(error)
 
 
 async def _try_promotion(node: Node, endpoint: str, learner_id: int, *, until: float) -> str | None:
@@ -156,4 +194,4 @@ async def _try_promotion(node: Node, endpoint: str, learner_id: int, *, until: f
                 await asyncio.sleep(0.05)
             else:
                 return None
-    return "context deadline exceeded"
+    return DEADLINE_EXCEEDED

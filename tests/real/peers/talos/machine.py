@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import uuid
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from datetime import datetime, timedelta
 from typing import Protocol
 
@@ -14,15 +14,17 @@ from real.peers.talos.etcd_service import EtcdService, StartMode
 from real.peers.talos.events import Events
 from real.peers.talos.faults import Faults
 from real.peers.talos.kubernetes_api import KubernetesApi
-from real.peers.talos.node import API_PORT, ETCD_DIRECTORY, RECOVERY_SNAPSHOT, Node
+from real.peers.talos.membership import LEARNER_MARKER, MembershipController
+from real.peers.talos.node import API_PORT, Node
 from real.peers.talos.other_ports import API_SERVER_PORT, TRUSTD_PORT, OtherPorts
 from real.peers.talos.service_history import ServiceEvent, ServiceHistory
 from real.peers.talos.settings import REAL_TIMINGS
+from real.peers.talos.volumes import create_directories, wipe_volumes
 
 BOOT_ID = "/proc/sys/kernel/random/boot_id"
 _MIN_NODE_NOT_FOUND_LINES = 500
 STATIC_PODS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
-_SERVICES = ("apid", "containerd", "cri", "kubelet", "machined", "udevd")
+_EARLY_SERVICES = ("apid", "containerd", "machined", "udevd")
 
 
 class Server(Protocol):
@@ -38,7 +40,7 @@ class Machine:
 
     def __init__(self, node: Node, *, kubernetes: KubernetesApi, on_change: Callable[[], None]) -> None:
         self.node = node
-        self._kubernetes = kubernetes
+        self.kubernetes = kubernetes
         self._on_change = on_change
         self.server: Server
         self.other_ports: OtherPorts
@@ -49,7 +51,11 @@ class Machine:
         self.services: dict[str, ServiceHistory] = {}
         self.static_pods: tuple[str, ...] = ()
         self.etcd = EtcdService(node, on_change=self._service_changed)
+        self.membership: MembershipController | None = None
+        """The membership controller of the current boot. Only control-plane nodes have one, since Talos 1.15."""
         self.events = Events()
+        self._stalled_boot: asyncio.Task[None] | None = None
+        self._static_pod_timer: asyncio.TimerHandle | None = None
         self._kubelet_waits_since: datetime | None = None
         self._sequence: asyncio.Task[None] | None = None
         self._boot_timer: asyncio.TimerHandle | None = None
@@ -74,12 +80,21 @@ class Machine:
         return self.etcd.is_healthy and listens
 
     @property
+    def is_waiting(self) -> bool:
+        """Whether the node has no etcd data, and waits for a bootstrap or for a cluster to join."""
+        if not self.is_on or self.stage not in ("booting", "running") or not self.node.etcd_directory_is_empty:
+            return False
+        if self.membership is not None:
+            return self.membership.status.accepts_bootstrap
+        return self.etcd.history.state == "Preparing"
+
+    @property
     def etcd_history(self) -> ServiceHistory:
         return self.etcd.history
 
     def all_services(self) -> list[ServiceHistory]:
         """Return all services sorted by name, as ServiceList does."""
-        etcd = [self.etcd.history] if self.node.is_control_plane else []
+        etcd = [self.etcd.history] if self.etcd.is_loaded else []
         return sorted([*self.services.values(), *etcd], key=lambda service: service.service_id)
 
     async def boot(self, mode: StartMode | None = None) -> None:
@@ -90,29 +105,50 @@ class Machine:
         self.node.listed_api_servers = ()
         self._create_root_file_system()
         await asyncio.sleep(self.node.settings.timings.boot)
-        names = (*_SERVICES, "trustd") if self.node.is_control_plane else _SERVICES
-        self.services = {name: ServiceHistory(name, on_change=self._service_changed) for name in names}
-        for name in names:
-            self._start(name)
-        if self.node.is_control_plane:
-            await self._open(TRUSTD_PORT)
-            self.etcd.load(mode)  # Clear the previous boot's events before the API accepts calls.
+        self.node.has_mounted_volumes = False
+        self.services = {}
+        for name in _EARLY_SERVICES:
+            self._load(name)
+        self.etcd.unload()  # Clear the previous boot's events before the API accepts calls.
+        if self.node.is_control_plane and self.node.release.has_membership_controller:
+            self.membership = MembershipController(self.node, self.etcd, on_change=self._on_change)
         # A real worker keeps this port closed until trustd on a control-plane node has issued its certificate.
         if API_PORT not in self.faults.closed_ports:
             await self.server.open()
         self.is_on = True
-        if self.node.is_control_plane:
-            self._log_startup_errors()
-            self._kubelet_waits_since = self.node.now()
-            self.etcd.start()
-            timeout = self.node.settings.timings.boot_timeout
-            self._boot_timer = asyncio.get_running_loop().call_later(timeout, self._reboot_if_booting)
+        if self.faults.boot_is_stalled:
+            self._stalled_boot = asyncio.get_running_loop().create_task(self._finish_boot(mode))
         else:
-            self.stage = "running"
+            await self._finish_boot(mode)
         self._on_change()
 
+    async def _finish_boot(self, mode: StartMode | None) -> None:
+        """Mount the volumes, and start the services that need them."""
+        node = self.node
+        while self.faults.boot_is_stalled:
+            await asyncio.sleep(node.settings.timings.condition)
+        node.has_mounted_volumes = True
+        self._load("cri")
+        self._load("kubelet")
+        if not node.is_control_plane:
+            self.stage = "running"
+            return
+        self._load("trustd")
+        self._log_startup_errors()
+        self._kubelet_waits_since = node.now()
+        if self.membership is None:
+            self.etcd.load(mode)
+            self.etcd.start()
+        else:
+            self.membership.start(mode)
+            if node.etcd_directory_is_empty or node.path(LEARNER_MARKER).exists() or self.faults.boot_skips_etcd:
+                self.stage = "running"
+        timeout = node.settings.timings.boot_timeout
+        self._boot_timer = asyncio.get_running_loop().call_later(timeout, self._reboot_if_booting)
+        await self._open(TRUSTD_PORT)
+
     def _reboot_if_booting(self) -> None:
-        """The boot sequence waits for all services, including etcd (StartAllServices)."""
+        """The boot sequence waits for all services that are loaded when it reaches StartAllServices."""
         if self.stage == "booting":
             self.start_sequence("reboot")
 
@@ -122,7 +158,7 @@ class Machine:
             self._sequence.cancel()
         self.is_on = False
         await self._close_ports()
-        await self.etcd.cut_power()
+        await self._stop_etcd(self.etcd.cut_power)
         self._on_change()
 
     def start_sequence(self, sequence: str, *, wipes: Collection[str] = (), expects_watcher: bool = False) -> str:
@@ -137,7 +173,7 @@ class Machine:
                 await self.events.wait_for_watcher(timeout_seconds=REAL_TIMINGS.sequence)
             self.events.publish_task("stopAllServices", actor_id=actor_id)
             await asyncio.sleep(self.node.settings.timings.sequence)
-            await self.etcd.stop()  # The API is still available.
+            await self._stop_etcd(self.etcd.stop)  # The API is still available.
             self.wipe(wipes)
             await self.restart()
 
@@ -152,9 +188,17 @@ class Machine:
         self.stage = "rebooting"
         self.is_on = False
         await self._close_ports()
-        await self.etcd.stop()
+        await self._stop_etcd(self.etcd.stop)
         await asyncio.sleep(self.node.settings.timings.reboot)
         await self.boot()
+
+    async def _stop_etcd(self, stop: Callable[[], Awaitable[None]]) -> None:
+        if self._stalled_boot is not None:
+            self._stalled_boot.cancel()
+        if self.membership is not None:
+            await self.membership.stop()
+        await stop()
+        self._keep_static_pods()
 
     async def _close_ports(self) -> None:
         if self._boot_timer is not None:
@@ -171,11 +215,13 @@ class Machine:
 
     def wipe(self, labels: Collection[str]) -> None:
         """Wipe these partitions. The etcd data directory is on EPHEMERAL unless it has a dedicated partition."""
+        wipe_volumes(self.node, labels)
         if "EPHEMERAL" in labels:
-            self.node.path(RECOVERY_SNAPSHOT).unlink(missing_ok=True)
             self.faults.var_available_bytes = None
-        if ("ETCD" if self.node.settings.etcd_volume else "EPHEMERAL") in labels:
-            shutil.rmtree(self.node.path(ETCD_DIRECTORY), ignore_errors=True)
+
+    def _load(self, name: str) -> None:
+        self.services[name] = ServiceHistory(name, on_change=self._service_changed)
+        self._start(name)
 
     def _start(self, name: str) -> None:
         service = self.services[name]
@@ -190,28 +236,50 @@ class Machine:
             shutil.rmtree(node.path(path), ignore_errors=True)
         for log in (node.directory / "log").iterdir():  # Talos keeps logs in memory (runtime/logging/circular.go).
             log.unlink()
-        for path in ("/var/lib", "/etc/kubernetes/manifests", "/proc/sys/kernel/random"):
+        for path in ("/etc/kubernetes/manifests", "/proc/sys/kernel/random"):
             node.path(path).mkdir(parents=True, exist_ok=True)
-        if node.is_control_plane:
-            node.path(ETCD_DIRECTORY).mkdir(mode=0o700, exist_ok=True)
+        create_directories(node)
         node.path(BOOT_ID).write_text(f"{self.boot_id}\n")
 
     def _service_changed(self, service_id: str, event: ServiceEvent) -> None:
         self.node.log(f"service[{service_id}]({event.state}): {event.message}")
-        if service_id == "etcd" and self.stage == "booting" and (self.etcd.is_healthy or event.state == "Finished"):
+        if service_id == "etcd":
+            self._etcd_changed(event)
+        self._on_change()
+
+    def _etcd_changed(self, event: ServiceEvent) -> None:
+        loop = asyncio.get_running_loop()
+        if self.membership is not None:
+            self.membership.service_changed()
+        if self.stage == "booting" and (self.etcd.is_healthy or event.state == "Finished"):
             self.stage = "running"
-        if service_id == "etcd" and self.etcd.is_healthy:
+        if self.etcd.is_healthy:
+            self._keep_static_pods()
             self.static_pods = STATIC_PODS  # Talos creates them after etcd first becomes healthy.
             self._log_node_not_found()
             self._kubelet_waits_since = None
-            self._opening = asyncio.get_running_loop().create_task(self._open(API_SERVER_PORT))
-        self._on_change()
+            self._opening = loop.create_task(self._open(API_SERVER_PORT))
+            return
+        stops_pods = event.state != "Running" or self.node.release.static_pods_need_healthy_etcd
+        if stops_pods and self.static_pods and self._static_pod_timer is None:
+            grace = self.node.settings.timings.static_pod_grace
+            self._static_pod_timer = loop.call_later(grace, self._remove_static_pods)
+
+    def _keep_static_pods(self) -> None:
+        if self._static_pod_timer is not None:
+            self._static_pod_timer.cancel()
+            self._static_pod_timer = None
+
+    def _remove_static_pods(self) -> None:
+        """Stop kube-apiserver, which needs the local member (controllers/k8s/control_plane_static_pod.go)."""
+        self.static_pods = ()
+        self.other_ports.close_port(API_SERVER_PORT)
 
     async def restart_kubelet(self) -> None:
         """Restart the kubelet, which recreates a deleted Node object."""
         self.services["kubelet"].enter("Finished", "Service finished successfully")
         self._start("kubelet")
-        await self._kubernetes.register(self.node)
+        await self.kubernetes.register(self.node)
 
     def backdate(self, duration: timedelta) -> None:
         """Move all service events and log lines `duration` into the past."""
@@ -224,7 +292,7 @@ class Machine:
         """Log the errors that the kubelet and the controllers repeat every few seconds while a fault is active."""
         faults = self.faults
         self._log_node_not_found()
-        if not await self._kubernetes.is_registered(self.node):
+        if not await self.kubernetes.is_registered(self.node):
             for _ in range(3):
                 fields = {"node": self.hostname, "err": f'node "{self.hostname}" not found'}
                 self.node.log_kubelet(

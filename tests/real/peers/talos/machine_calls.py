@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import gzip
 import io
-import stat
 import tarfile
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
+from pathlib import Path
 
 from grpclib.const import Status
 
 from etcd_dr.adapters.talos.proto import common_pb2, machine_pb2
+from real.peers.talos import files
 from real.peers.talos.calls import Call, CallError, not_simulated, unknown
 from real.peers.talos.machine import Machine
-from real.peers.talos.node import DISK_BYTES
+from real.peers.talos.volumes import list_mounts, list_volumes
 
 _PART_BYTES = 64 * 1024
 _LOG_BYTES = 1 << 20  # The in-memory buffer size per service (runtime/logging/circular.go).
@@ -43,17 +44,15 @@ class MachineCalls:
         return machine_pb2.ServiceListResponse(messages=[machine_pb2.ServiceList(services=services)])
 
     async def mounts(self, call: Call, request: common_pb2.Nothing) -> machine_pb2.MountsResponse:
-        free = {"/var": self._node.free_bytes, "/system/state": DISK_BYTES // 2}
-        if self._node.settings.etcd_volume:
-            free["/var/lib/etcd"] = DISK_BYTES // 2
-        stats = [machine_pb2.MountStat(size=DISK_BYTES, available=free[path], mounted_on=path) for path in free]
-        return machine_pb2.MountsResponse(messages=[machine_pb2.Mounts(stats=stats)])
+        return machine_pb2.MountsResponse(messages=[machine_pb2.Mounts(stats=list_mounts(self._node))])
 
     async def logs(self, call: Call, request: machine_pb2.LogsRequest) -> AsyncIterator[bytes]:
         """Stream a service's log, or only its last `tail_lines` lines."""
         if request.follow:
             raise not_simulated("following a log")
         services = {service.service_id for service in self._machine.all_services()}
+        if not self._node.etcd_log.exists():  # A log is registered when the service first starts its process.
+            services.discard("etcd")
         if request.id not in services | {"controller-runtime"}:
             raise unknown(f'log "{request.id}" was not registered')
         await self._machine.log_recurring_errors()
@@ -67,9 +66,7 @@ class MachineCalls:
             yield content[start : start + _PART_BYTES]
 
     async def read(self, call: Call, request: machine_pb2.ReadRequest) -> AsyncIterator[bytes]:
-        path = self._node.path(request.path)
-        if not path.exists():
-            raise CallError(Status.NOT_FOUND, f"stat {request.path}: no such file or directory")
+        path = self._resolve(request.path)
         if not path.is_file():
             raise unknown("path must be a regular file")
         with path.open("rb") as file:
@@ -80,9 +77,9 @@ class MachineCalls:
         """Stream one file as a gzipped tar archive."""
         if not request.root_path.startswith("/"):
             raise unknown(f"path is not absolute {request.root_path}")
-        path = self._node.path(request.root_path)
+        path = self._resolve(request.root_path)
         if not path.is_file():
-            raise not_simulated("copying a directory or a missing file")
+            raise not_simulated("copying a directory")
         archive = io.BytesIO()
         with tarfile.open(fileobj=archive, mode="w:gz") as tar:
             tar.add(path, arcname=path.name)
@@ -91,25 +88,14 @@ class MachineCalls:
             yield part
 
     async def list_files(self, call: Call, request: machine_pb2.ListRequest) -> AsyncIterator[machine_pb2.FileInfo]:
-        """Yield the directory itself and its entries, in lexical order, as Go's filepath.Walk does."""
-        root = self._node.path(request.root)
-        if request.recurse or request.types:
-            raise not_simulated("a recursive or filtered listing")
-        if not root.exists():
-            raise unknown(f"lstat {request.root}: no such file or directory")
-        for path in (root, *sorted(root.glob("*"))):
-            name = self._node.to_node_paths(str(path))
-            try:
-                status = path.lstat()
-            except OSError as error:  # The file was deleted during the listing.
-                yield machine_pb2.FileInfo(name=name, error=error.strerror or "")
-            else:
-                attributes = {
-                    "size": status.st_size,
-                    "modified": int(status.st_mtime),
-                    "is_dir": stat.S_ISDIR(status.st_mode),
-                }
-                yield machine_pb2.FileInfo(name=name, relative_name=str(path.relative_to(root)), **attributes)
+        for entry in files.list_files(self._node, request):
+            yield entry
+
+    def _resolve(self, path: str) -> Path:
+        try:
+            return files.resolve(self._node, path)
+        except OSError as error:
+            raise CallError(Status.NOT_FOUND, f"stat {path}: {files.go_message(error)}") from error
 
     async def kubeconfig(self, call: Call, request: common_pb2.Nothing) -> AsyncIterator[bytes]:
         """Stream an admin kubeconfig as a gzipped, unterminated tar archive.
@@ -138,13 +124,29 @@ class MachineCalls:
         Unsafe requests are rejected. On a real node, a reset without labels wipes the entire disk, a graceful reset
         waits for quorum, and a reset without a reboot leaves the machine powered off.
         """
-        settings = self._node.settings
         labels = [spec.label for spec in request.system_partitions_to_wipe if spec.wipe]
         if request.graceful or not request.reboot or not labels or not set(labels) <= {"EPHEMERAL", "ETCD"}:
             raise not_simulated("a reset that the machine cannot recover from automatically")
-        for label in labels:  # Only partitions can be wiped, not directory volumes.
-            if settings.mode == "container" or (label == "ETCD" and not settings.etcd_volume):
-                raise unknown(f'failed to reset: volume "{label}" is not located')
+        for label in labels:
+            self._raise_if_not_wipeable(label, labels)
         self._machine.stage = "resetting"
         actor_id = self._machine.start_sequence("reset", wipes=labels, expects_watcher=call.is_from_talosctl)
         return machine_pb2.ResetResponse(messages=[machine_pb2.Reset(actor_id=actor_id)])
+
+    def _raise_if_not_wipeable(self, label: str, labels: Collection[str]) -> None:
+        """Only partitions can be wiped. Since Talos 1.14, a directory is accepted together with its partition."""
+        volumes = list_volumes(self._node)
+        if label not in volumes:
+            name = f"VolumeStatuses.block.talos.dev(runtime/{label}@undefined)"
+            raise unknown(f'failed to get volume status with label "{label}": resource {name} doesn\'t exist')
+        if volumes[label].device:
+            return
+        if not self._node.release.has_system_partitions:
+            raise unknown(f'failed to reset: volume "{label}" is not located')
+        if not volumes["EPHEMERAL"].device:
+            raise unknown(f'failed to reset: volume "{label}" is not located and doesn\'t reside on another volume')
+        if "EPHEMERAL" not in labels:
+            raise unknown(
+                f'failed to reset: volume "{label}" resides on volume "EPHEMERAL", '
+                f'and therefore "{label}" cannot be wiped without wiping "EPHEMERAL"'
+            )

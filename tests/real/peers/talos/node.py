@@ -53,6 +53,8 @@ class Node:
     config: MachineConfig
     listed_api_servers: Sequence[str] = ()
     """The addresses that the API server at the Kubernetes endpoint last listed during this boot."""
+    has_mounted_volumes: bool = True
+    """False early in a boot, when /var is still an empty directory."""
 
     @property
     def machine_config(self) -> str:
@@ -175,11 +177,11 @@ class Node:
         with self.log_file("apid").open("a") as log:
             log.write(f"{self.now():%Y/%m/%d %H:%M:%S.%f} log.go:98: {line}\n")
 
-    def log_controller(self, controller: str, message: str, **fields: str) -> None:
+    def log_controller(self, controller: str, message: str, *, level: str = "WARN", **fields: str) -> None:
         """Append a controller message in the format of zap's development encoder (pkg/logging)."""
         entry = json.dumps({"component": "controller-runtime", "controller": controller, **fields})
         with self.log_file("controller-runtime").open("a") as log:
-            log.write(f"{_iso(self.now())} WARN {message} {entry}\n")
+            log.write(f"{_iso(self.now())} {level} {message} {entry}\n")
 
     def log_kubelet(self, message: str, *, times: Sequence[datetime] = (), **fields: str) -> None:
         """Append a kubelet message once for each of `times`. On Talos, the kubelet logs JSON with Unix milliseconds."""
@@ -218,7 +220,10 @@ class Node:
     @property
     def etcd_directory_is_empty(self) -> bool:
         directory = self.path(ETCD_DIRECTORY)
-        return not directory.is_dir() or not any(directory.iterdir())
+        try:
+            return not any(directory.iterdir())
+        except FileNotFoundError:
+            return True
 
 
 def _iso(timestamp: datetime) -> str:

@@ -33,6 +33,10 @@ class OtherPorts:
     def is_open(self, port: int) -> bool:
         return port in self._servers
 
+    def close_port(self, port: int) -> None:
+        if server := self._servers.pop(port, None):
+            server.close()
+
     def close(self) -> None:
         """Close all ports."""
         for server in self._servers.values():

@@ -20,11 +20,15 @@ from etcd_dr.domain.protobuf import encode_field
 from real.peers.talos.calls import NOT_AUTHORIZED, Call, CallError
 from real.peers.talos.machine import Machine
 from real.peers.talos.roles import ADMIN
+from real.peers.talos.volumes import volume_specs
 
 Specs = dict[str, Any]
 """The specs of one resource type, by resource ID."""
 _CONFIGS = "MachineConfigs.config.talos.dev"
 _MACHINE_TYPES = "MachineTypes.config.talos.dev"
+_MEMBERSHIPS = "EtcdMembershipStatuses.etcd.talos.dev"
+_STATIC_PODS = "StaticPods.kubernetes.talos.dev"
+_REDACTION_HEADER = "x-talos-dev-redact"
 _DEFINITIONS = "ResourceDefinitions.meta.cosi.dev"
 
 
@@ -45,11 +49,10 @@ async def list_all(
 
 def _resources(machine: Machine, call: Call, namespace: str, kind: str) -> dict[str, state_pb2.Resource]:
     if (namespace, kind) == ("meta", _DEFINITIONS):
-        return {name.lower(): _definition(name) for name in _TYPES}
-    if kind not in _TYPES:
+        return {name.lower(): _definition(name) for name in _TYPES if _is_registered(machine, name)}
+    if not _is_registered(machine, kind):
         raise CallError(Status.PERMISSION_DENIED, f'resource type "{kind}" is not supported')
-    if kind == _CONFIGS and ADMIN not in call.roles:
-        raise CallError(Status.PERMISSION_DENIED, NOT_AUTHORIZED)
+    _authorize(machine, call, kind)
     type_namespace, specs = _TYPES[kind]
     resources = encode(namespace, kind, specs(machine) if namespace == type_namespace else {})
     if kind == _CONFIGS:
@@ -59,6 +62,25 @@ def _resources(machine: Machine, call: Call, namespace: str, kind: str) -> dict[
             else:
                 resource.spec.yaml_spec = machine.node.machine_config
     return resources
+
+
+def _is_registered(machine: Machine, kind: str) -> bool:
+    has_memberships = machine.node.release.has_membership_controller and not machine.faults.has_no_membership_status
+    return kind in _TYPES and (kind != _MEMBERSHIPS or has_memberships)
+
+
+def _authorize(machine: Machine, call: Call, kind: str) -> None:
+    """Sensitive types require os:admin, unless the request accepts redaction and the type supports it."""
+    has_redaction = machine.node.release.has_redaction
+    mode = dict(call.metadata).get(_REDACTION_HEADER, "") if has_redaction else ""
+    if mode not in ("", "accept", "enforce"):
+        message = f'unsupported "{_REDACTION_HEADER}" value "{mode}" (supported: "accept", "enforce")'
+        raise CallError(Status.INVALID_ARGUMENT, message)
+    if kind == _CONFIGS and mode == "enforce":
+        raise CallError(Status.PERMISSION_DENIED, f'resource type "{kind}" is sensitive and cannot be redacted')
+    needs_admin = kind == _CONFIGS or (kind == _STATIC_PODS and has_redaction and not mode)
+    if needs_admin and ADMIN not in call.roles:
+        raise CallError(Status.PERMISSION_DENIED, NOT_AUTHORIZED)
 
 
 def _definition(kind: str) -> state_pb2.Resource:
@@ -99,9 +121,22 @@ def _etcd_specs(machine: Machine) -> Specs:
     return {"etcd": spec} if node.is_control_plane else {}
 
 
+def _memberships(machine: Machine) -> Specs:
+    if machine.membership is None:
+        return {}
+    status = machine.membership.status
+    spec = {"phase": machine.faults.waiting_phase if status.accepts_bootstrap else status.phase}
+    if status.member_id:
+        spec["memberID"] = f"{status.member_id:016x}"
+    if status.error:
+        spec["error"] = status.error
+    return {"etcd": spec}
+
+
 def _machine_statuses(machine: Machine) -> Specs:
     is_waiting = machine.node.is_control_plane and not machine.etcd.is_healthy
-    unmet = [{"name": "services", "reason": "etcd not healthy"}] if is_waiting else []
+    reason = "etcd not healthy" if machine.etcd.history.state == "Running" else "etcd not running"
+    unmet = [{"name": "services", "reason": reason}] if is_waiting else []
     status = {"ready": machine.stage == "running" and not unmet, "unmetConditions": unmet}
     return {"machine": {"stage": machine.stage, "status": status}}
 
@@ -109,14 +144,6 @@ def _machine_statuses(machine: Machine) -> Specs:
 def _time_statuses(machine: Machine) -> Specs:
     syncs = machine.node.settings.mode != "container"
     return {"node": {"synced": not machine.faults.clock_is_unsynced, "epoch": int(syncs), "syncDisabled": not syncs}}
-
-
-def _volumes(machine: Machine) -> Specs:
-    """Only partitions have a location (system_volumes.go)."""
-    volume = (
-        {"type": "partition", "location": "/dev/vda7"} if machine.node.settings.etcd_volume else {"type": "directory"}
-    )
-    return {"ETCD": {"phase": "ready", **volume, "mountSpec": {"targetPath": "etcd", "parentId": "/var/lib"}}}
 
 
 def _members(machine: Machine) -> Specs:
@@ -157,13 +184,14 @@ _TYPES: dict[str, tuple[str, Callable[[Machine], Specs]]] = {
     _CONFIGS: ("config", lambda machine: dict.fromkeys(("v1alpha1", "persistent"), machine.node.machine_config)),
     _MACHINE_TYPES: ("config", lambda machine: {"machine-type": machine.node.machine_type}),
     "EtcdSpecs.etcd.talos.dev": ("etcd", _etcd_specs),
+    _MEMBERSHIPS: ("etcd", _memberships),
     "MachineStatuses.runtime.talos.dev": ("runtime", _machine_statuses),
     "TimeStatuses.v1alpha1.talos.dev": ("runtime", _time_statuses),
-    "VolumeStatuses.block.talos.dev": ("runtime", _volumes),
+    "VolumeStatuses.block.talos.dev": ("runtime", lambda machine: volume_specs(machine.node)),
     "Members.cluster.talos.dev": ("cluster", _members),
     "Endpoints.kubernetes.talos.dev": ("controlplane", _endpoints),
     "AddressStatuses.net.talos.dev": ("network", _addresses),
-    "StaticPods.kubernetes.talos.dev": ("k8s", _static_pods),
+    _STATIC_PODS: ("k8s", _static_pods),
     "StaticPodStatuses.kubernetes.talos.dev": ("k8s", _pod_statuses),
     "NodeStatuses.kubernetes.talos.dev": ("k8s", _node_statuses),
 }

@@ -1,7 +1,7 @@
 """Restores an uploaded snapshot with etcdutl, using the same options as Talos.
 
-Talos sets neither a cluster token nor a revision bump (services/etcd.go, recoverFromSnapshot). The database is copied
-before its checksum is verified, so a failed restore leaves it in the data directory.
+Talos sets neither a cluster token nor a revision bump (services/etcd.go, and internal/pkg/etcd/snapshot.go since 1.15).
+The database is copied before its checksum is verified, so a failed restore leaves it in the data directory.
 """
 
 from __future__ import annotations
@@ -16,18 +16,23 @@ _TIMEOUT_SECONDS = 120.0
 
 
 class PreStageFailed(Exception):
-    """The service cannot start. The event shows the message after `Failed to run pre stage: `."""
+    """etcd cannot start. The message appears in a service event, or in the membership status since Talos 1.15."""
 
 
 async def recover_from_snapshot(node: Node, *, skip_hash_check: bool) -> None:
     """Restore /var/lib/etcd.snapshot and delete it. Raises PreStageFailed with the Talos error message."""
+    while node.faults.restore_is_stalled:
+        await asyncio.sleep(node.settings.timings.condition)
     snapshot = node.path(RECOVERY_SNAPSHOT)
     if not snapshot.exists():
         raise PreStageFailed(f"error verifying snapshot: stat {RECOVERY_SNAPSHOT}: no such file or directory")
     error = await _etcdutl(node, "snapshot", "status", snapshot)
     if error:
         raise PreStageFailed(f"error verifying snapshot: {error}")
-    node.log("recovering etcd from snapshot")
+    if node.release.has_membership_controller:
+        node.log_controller("etcd.MembershipController", "recovering etcd from snapshot", level="INFO")
+    else:
+        node.log("recovering etcd from snapshot")
     await _restore(node, snapshot, skip_hash_check=skip_hash_check)
     snapshot.unlink()
 

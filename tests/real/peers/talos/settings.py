@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from real.peers.local_cluster import EtcdBinaries
+from real.peers.talos.faults import Faults
 
 MachineType = Literal["init", "controlplane", "worker"]
 Start = Literal["formed", "unbootstrapped"]
@@ -97,6 +98,66 @@ class TalosRelease:
         return self >= TalosRelease(1, 13, 0)
 
     @property
+    def has_membership_controller(self) -> bool:
+        """Since 1.15, a controller bootstraps, joins and leaves. It loads the etcd service only to run etcd."""
+        return self >= TalosRelease(1, 15, 0)
+
+    @property
+    def has_redaction(self) -> bool:
+        """Since 1.15, StaticPods are sensitive, and a request can ask for redacted resources."""
+        return self >= TalosRelease(1, 15, 0)
+
+    @property
+    def limits_depth_of_filtered_listings(self) -> bool:
+        """Up to 1.14, List ignores the depth limit in directories that its type filter omits."""
+        return self >= TalosRelease(1, 15, 0)
+
+    @property
+    def has_system_partitions(self) -> bool:
+        """Since 1.14, ETCD, CRI, KUBELET and LOG can be partitions, and Reset accepts a directory with its partition."""
+        return self >= TalosRelease(1, 14, 0)
+
+    @property
+    def leave_keeps_the_directory(self) -> bool:
+        """Since 1.14, EtcdLeaveCluster empties the data directory instead of deleting it."""
+        return self >= TalosRelease(1, 14, 0)
+
+    @property
+    def static_pods_need_healthy_etcd(self) -> bool:
+        """Since 1.14, the static pods are removed if etcd is unhealthy. Before that, only if it is not running."""
+        return self >= TalosRelease(1, 14, 0)
+
+    @property
+    def uploads_atomically(self) -> bool:
+        """Since 1.13.10, a failed upload keeps the previous snapshot."""
+        return self >= TalosRelease(1, 13, 10)
+
+    @property
+    def promotes_through_voters(self) -> bool:
+        """Since 1.13.10, a learner requests promotion from the voting members first, and never from itself."""
+        return self >= TalosRelease(1, 13, 10)
+
+    @property
+    def has_directory_volumes(self) -> bool:
+        """Since 1.10, directories and overlays are volumes too, and a VolumeStatus has a type and a mount spec."""
+        return self >= TalosRelease(1, 10, 0)
+
+    @property
+    def has_user_directory_volumes(self) -> bool:
+        """Since 1.12, a user volume can be a directory on EPHEMERAL. Partitions are available since 1.10."""
+        return self >= TalosRelease(1, 12, 0)
+
+    @property
+    def mounts_overlays_without_a_source(self) -> bool:
+        """Since 1.12, overlays are mounted with fsopen and no source, which Linux lists as `none`."""
+        return self >= TalosRelease(1, 12, 0)
+
+    @property
+    def worker_bootstrap_is_unimplemented(self) -> bool:
+        """Up to 1.12, a worker rejects Bootstrap with FailedPrecondition."""
+        return self >= TalosRelease(1, 13, 0)
+
+    @property
     def missing_calls(self) -> frozenset[str]:
         """The methods that etcd-dr uses but this release does not have."""
         if self >= TalosRelease(1, 5, 0):
@@ -128,6 +189,15 @@ class Timings:
     install: float = 0.2  # From accepting a configuration in maintenance mode to the first boot.
     pull_interval: float = 0.1  # Talos starts at 5 s and backs off.
     pull_timeout: float = 600.0
+    member_id_timeout: float = 180.0  # How long EtcdLeaveCluster waits for a healthy local member, up to 1.14.
+    leave_interval: float = 0.25
+    leave_timeout: float = 300.0
+    static_pod_grace: float = 1.0  # From an etcd failure until kube-apiserver stops.
+    # The remaining timings apply since Talos 1.15.
+    membership_wait: float = 0.5  # How long an operation waits if no member is listening. Requests wait as long.
+    membership_promote_interval: float = 0.25
+    learner_start_timeout: float = 900.0
+    failed_service_retry: float = 1.0
 
 
 REAL_TIMINGS = Timings(
@@ -149,6 +219,11 @@ REAL_TIMINGS = Timings(
     reboot=25.0,
     pull_interval=5.0,
     pull_timeout=1200.0,
+    leave_interval=10.0,
+    static_pod_grace=30.0,
+    membership_wait=15.0,
+    membership_promote_interval=2.0,
+    failed_service_retry=60.0,
 )
 """Talos 1.13 timings for benchmarks, taken from its source. Reset and boot times were measured in containers."""
 
@@ -165,6 +240,7 @@ class TalosSettings:
     - `is_air_gapped` makes the discovery service unreachable.
     - `patches` apply to the configurations of all initial nodes, and `node_patches` apply by node index.
     - `static_hostnames=False` omits the host names from the configurations, as if the names came from DHCP.
+    - `faults` are the initial faults of every node, including machines that are installed later.
     """
 
     binaries: EtcdBinaries
@@ -182,3 +258,4 @@ class TalosSettings:
     patches: Sequence[Patch] = ()
     node_patches: dict[int, Sequence[Patch]] = field(default_factory=dict)
     static_hostnames: bool = True
+    faults: Faults = field(default_factory=Faults)

@@ -10,6 +10,7 @@ methods, which can be called from any thread. Use `wait_until` instead of sleepi
 from __future__ import annotations
 
 import asyncio
+import copy
 import hashlib
 import random
 import signal
@@ -38,8 +39,13 @@ from real.peers.talos.calls import Call
 from real.peers.talos.client import MachineClient
 from real.peers.talos.etcd_rpc import EtcdClient
 from real.peers.talos.etcd_service import StartMode
-from real.peers.talos.faults import Faults
-from real.peers.talos.generation import CLUSTER_NAME, apply_patches, generate_config, generate_talosconfig
+from real.peers.talos.generation import (
+    CLUSTER_NAME,
+    apply_patches,
+    generate_config,
+    generate_talosconfig,
+    with_user_volume,
+)
 from real.peers.talos.kubernetes_api import KubernetesApi
 from real.peers.talos.machine import Machine
 from real.peers.talos.machine_config import MachineConfig
@@ -53,6 +59,7 @@ from real.peers.talos.server import ApiServer
 from real.peers.talos.settings import MachineType, Patch, TalosRelease, TalosSettings
 from real.peers.talos.talosconfig import admin_kubeconfig, write_talosconfig
 from real.peers.talos.validation import validate_config
+from real.peers.talos.volumes import USER_VOLUMES, UserVolumeKind
 
 T = TypeVar("T")
 _EXTRA_ADDRESSES = 8
@@ -201,10 +208,10 @@ class TalosSimulator:
             nodes=nodes,
         )
 
-    def client(self, machine: Machine) -> MachineClient:
-        """Return a machine API client with the os:admin role."""
+    def client(self, machine: Machine, *, roles: Sequence[str] = (ADMIN,)) -> MachineClient:
+        """Return a machine API client."""
         authority = machine.node.authority
-        files = authority.issue("", organizations=(ADMIN,)).write(self.directory, "caller", ca=authority.certificate)
+        files = authority.issue("", organizations=roles).write(self.directory, "caller", ca=authority.certificate)
         return MachineClient(machine.address, context=client_tls(files, "h2"))
 
     def power_off(self, machine: Machine) -> None:
@@ -223,6 +230,32 @@ class TalosSimulator:
             await machine.boot()
 
         self.run(wipe())
+
+    def move(self, machine: Machine, address: str | None = None) -> None:
+        """Boot a machine with its data at another address, by default an unused one, as if DHCP had assigned it.
+
+        A running machine is powered off first. The configuration, including the Kubernetes endpoint, is not changed.
+        """
+        node = machine.node
+        self.power_off(machine)
+        del self._apis[node.address]
+        node.address = address or self.new_address()
+        _, etcd_authority = self._authorities(node.config)
+        addresses = (node.address, "127.0.0.1")
+        node.etcd_tls = _write_etcd_files(etcd_authority, node.directory, node.hostname, addresses=addresses)
+        self._create_listeners(machine)
+        self.run(machine.boot())
+
+    def add_user_volume(self, machine: Machine, name: str, kind: UserVolumeKind = "directory") -> Path:
+        """Add a UserVolumeConfig to a node, and return the local path of /var/mnt/NAME.
+
+        Raises ValueError if the node's release does not support this kind of volume.
+        """
+        node = machine.node
+        node.config = MachineConfig(with_user_volume(node.machine_config, name, kind, release=node.release))
+        path = node.path(f"{USER_VOLUMES}/{name}")
+        path.mkdir(parents=True, exist_ok=True)
+        return path
 
     def destroy(self, *machines: Machine) -> None:
         """Power off these machines and remove them from the simulator, which frees their addresses."""
@@ -256,13 +289,14 @@ class TalosSimulator:
         return self.wait_for_installation(blank)
 
     def wait_for_installation(self, blank: BlankMachine) -> Machine:
-        """Wait until a configured machine has booted and, on a control plane, its etcd has reached `Preparing`."""
+        """Wait until a configured machine has booted and, on a control plane, waits for a cluster or has one."""
         self.run(blank.wait_for_installation())
-        if blank.machine is None:
+        machine = blank.machine
+        if machine is None:
             raise RuntimeError("the installation failed, or the machine has no reachable address")
-        if blank.machine.node.is_control_plane:
-            self.wait_for_event(blank.machine, "Running pre state")
-        return blank.machine
+        if machine.node.is_control_plane:
+            self.wait_until(lambda: machine.is_waiting or "Running pre state" in machine.etcd_history.messages)
+        return machine
 
     def forward_to_kubernetes(self, url: str, administrator: TlsFiles) -> None:
         """Forward port 6443 of every node to a real kube-apiserver, and register all nodes there."""
@@ -303,9 +337,16 @@ class TalosSimulator:
             deadline_seconds=deadline_seconds,
         )
 
+    def wait_until_waiting(self, machine: Machine, *, deadline_seconds: float = 60.0) -> None:
+        """Wait until an empty node waits for a bootstrap or for a cluster to join, on any release."""
+        self.wait_until(lambda: machine.is_waiting, deadline_seconds=deadline_seconds)
+
     def wait_for_state(self, machine: Machine, state: str, *, deadline_seconds: float = 60.0) -> None:
-        """Wait until a machine's etcd service is in that state."""
-        self.wait_until(lambda: machine.etcd_history.state == state, deadline_seconds=deadline_seconds)
+        """Wait until a machine's etcd service is in that state. A waiting node counts as `Preparing` on any release."""
+        self.wait_until(
+            lambda: machine.etcd_history.state == state or (state == "Preparing" and machine.is_waiting),
+            deadline_seconds=deadline_seconds,
+        )
 
     def wait_for_event(self, machine: Machine, text: str, *, deadline_seconds: float = 60.0) -> str:
         """Wait for an etcd service event that contains `text`, and return its full message."""
@@ -336,7 +377,8 @@ class TalosSimulator:
             events = "\n".join(
                 f"    {event.state}: {event.message}" for event in list(machine.etcd_history.events)[-8:]
             )
-            parts.append(f"{machine.hostname} {machine.address} {machine.stage}\n{events}")
+            membership = machine.membership.status if machine.membership else ""
+            parts.append(f"{machine.hostname} {machine.address} {machine.stage} {membership}\n{events}")
             parts.append(log_tail(machine.node.etcd_log, lines=3))
             parts.append(log_tail(machine.node.machined_log, lines=3))
         return "\n".join(parts)
@@ -411,6 +453,12 @@ class TalosSimulator:
         is_in_initial_cluster = node.authority.certificate == self.authority.certificate
         kubernetes = self._kubernetes if is_in_initial_cluster else KubernetesApi(node.cluster)
         machine = Machine(node, kubernetes=kubernetes, on_change=self._notify)
+        self._create_listeners(machine)
+        self.machines.append(machine)
+        return machine
+
+    def _create_listeners(self, machine: Machine) -> None:
+        node = machine.node
         api = MachineApi(machine, find=self._apis.get)
         machine.server = ApiServer(api, node.address, issue=node.issue_api_certificate)
         contexts = {}
@@ -418,10 +466,9 @@ class TalosSimulator:
             kubernetes_authority = Authority(node.config.kubernetes_ca)
             contexts[TRUSTD_PORT] = self._server_context(node.authority, node, "trustd")
             contexts[API_SERVER_PORT] = self._server_context(kubernetes_authority, node, "kube-apiserver")
-        machine.other_ports = OtherPorts(node.address, contexts=contexts, serves={API_SERVER_PORT: kubernetes.serve})
+        serves = {API_SERVER_PORT: machine.kubernetes.serve}
+        machine.other_ports = OtherPorts(node.address, contexts=contexts, serves=serves)
         self._apis[node.address] = api
-        self.machines.append(machine)
-        return machine
 
     async def _boot_configured(
         self, blank: BlankMachine, config: MachineConfig, address: str, release: TalosRelease
@@ -454,7 +501,7 @@ class TalosSimulator:
             authority=authority,
             etcd_tls=_write_etcd_files(etcd_authority, directory, hostname, addresses=(address, "127.0.0.1")),
             etcd_context=client_tls(_write_etcd_files(etcd_authority, directory, "root"), "h2"),
-            faults=Faults(),
+            faults=copy.deepcopy(self.settings.faults),
             cluster=partial(self._nodes_of, authority),
             kubeconfig=lambda: admin_kubeconfig(
                 Authority(config.kubernetes_ca), endpoint=self._nodes_of(authority)[0].address
