@@ -17,8 +17,10 @@ from etcd_dr.domain.recovery.steps import PlanStep
 
 StepT = TypeVar("StepT", bound=PlanStep)
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
-INTACT_DATA = DataState("/var/lib/etcd", exists=True, has_wal=True, database_bytes=1000)
-NO_DATA = DataState("/var/lib/etcd", exists=False)
+INTACT_DATA = DataState(
+    "/var/lib/etcd", exists=True, has_wal=True, database_bytes=1000, cluster_id=None, member_id=None, created_at=None
+)
+NO_DATA = DataState.empty("/var/lib/etcd", exists=False)
 
 
 def member(name: str, verdict: MemberVerdict = MemberVerdict.HEALTHY, **changes: Any) -> MemberAssessment:
@@ -31,6 +33,7 @@ def member(name: str, verdict: MemberVerdict = MemberVerdict.HEALTHY, **changes:
         data=NO_DATA if verdict in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED) else INTACT_DATA,
         is_running=verdict.is_reachable,
         writers={"kube-apiserver": True},
+        addresses=None,
     )
     default = MemberAssessment(
         name=name,

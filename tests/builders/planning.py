@@ -377,13 +377,26 @@ class PlanningHarness(FakeEnvironment):
         """Stop etcd and delete its database, but keep the WAL."""
         self.stop(*names)
         damage = "there is a WAL and no database"
-        state = DataState(DATA_DIRECTORY, exists=True, has_wal=True, cluster_id=CLUSTER_ID, member_id=1, damage=damage)
+        state = DataState(
+            DATA_DIRECTORY,
+            exists=True,
+            has_wal=True,
+            cluster_id=CLUSTER_ID,
+            member_id=1,
+            damage=damage,
+            created_at=None,
+        )
         self.set_data_state(*names, state=state)
 
     def move_data(self, *names: str, to: str) -> None:
         """Stop etcd and move its files, which leaves the data directory empty."""
         self.stop(*names)
-        self.set_data_state(*names, state=DataState(DATA_DIRECTORY, exists=True, set_aside=(to,)))
+        self.set_data_state(
+            *names,
+            state=DataState(
+                DATA_DIRECTORY, exists=True, set_aside=(to,), cluster_id=None, member_id=None, created_at=None
+            ),
+        )
 
     def set_data_state(self, *names: str, state: DataState) -> None:
         """Make every inspection of the data directory return `state`, regardless of later changes to the data."""

@@ -825,7 +825,7 @@ class TestPods(ProcessContract, DataContract):
 
     def check_machine(self, machine: Machine, report: NodeReport) -> None:
         """Check that the utility pod's addresses are not reported as the member's."""
-        assert report.addresses == frozenset()
+        assert report.addresses is None
         assert report.writers == {}
 
     def test_reads_a_deleted_database_that_etcd_still_has_open(self) -> None:

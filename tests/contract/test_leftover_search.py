@@ -32,16 +32,24 @@ def write(root: Path, path: str, body: bytes = DATABASE, *, hours_ago: int = 0) 
 
 def search(root: Path, *, cluster_age_hours: int | None = None, path_variable: str = "") -> LeftoverSearch:
     """Search a node whose member has data of the given age, or has none."""
-    data = DataState(str(root / "srv/etcd"), exists=True)
+    data = DataState.empty(str(root / "srv/etcd"), exists=True)
     if cluster_age_hours is not None:
         write(root, "srv/etcd/member/snap/db")
         created_at = datetime.now(UTC) - timedelta(hours=cluster_age_hours)
-        data = DataState(data.directory, True, has_wal=True, database_bytes=len(DATABASE), created_at=created_at)
+        data = DataState(
+            data.directory,
+            True,
+            has_wal=True,
+            database_bytes=len(DATABASE),
+            created_at=created_at,
+            cluster_id=None,
+            member_id=None,
+        )
     program = ("env", f"PATH={path_variable or os.environ['PATH']}", "sh")
     shell = LocalShell("cp1", location="here", cancellation=CancellationSwitch(), program=program)
     return search_leftovers(
         NodeSession.start(shell, deadline=60),
-        NodeReport("cp1", data=data),
+        NodeReport("cp1", data=data, addresses=None),
         locations=[f"{root}{pattern}" for pattern in BACKUP_LOCATIONS],
         needs_source=cluster_age_hours is None,
     )

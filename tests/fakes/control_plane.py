@@ -496,6 +496,9 @@ class FakeNode:
                 has_deleted_open_files=held is not None,
                 deleted_database_bytes=len(held.database) if held else None,
                 peek=DatabasePeek(held.revision, held.revision, 1) if held and held.revision else None,
+                cluster_id=None,
+                member_id=None,
+                created_at=None,
             )
         can_peek = (
             data.revision is not None and not data.damage and not (self.is_running and self.has_concurrent_writes)
@@ -513,6 +516,7 @@ class FakeNode:
             has_deleted_open_files=self.is_running and self.held_open is not None and not data.has_wal,
             is_unused=data.is_unused,
             written_at=data.written_at,
+            created_at=None,
         )
 
     def _peek(self, data: FakeData) -> DatabasePeek:

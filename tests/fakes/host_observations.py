@@ -31,7 +31,7 @@ from fakes.etcd_logs import ETCD_LOGS
 
 NOW = datetime(2026, 8, 20, 12, tzinfo=UTC)
 LAUNCH = LaunchConfig("cp", "/var/lib/etcd", peer_urls=(), client_urls=())
-NO_DATA = DataState("/var/lib/etcd", exists=False)
+NO_DATA = DataState.empty("/var/lib/etcd", exists=False)
 HEALTHY_DISK = DiskSpace(40 << 30, 50 << 30, 900_000, 1_000_000, "xfs")
 PKI = "/etc/kubernetes/pki/etcd"
 MEMBERS = tuple(Member(i, f"cp{i}", (f"https://10.0.0.{i}:2380",), (f"https://10.0.0.{i}:2379",)) for i in (1, 2, 3))
@@ -85,7 +85,15 @@ def certificates(number: int, **overrides_by_flag: dict[str, Any]) -> tuple[Host
 
 
 def data_state(number: int, **overrides: Any) -> DataState:
-    intact = DataState("/var/lib/etcd", exists=True, has_wal=True, database_bytes=20 << 20, cluster_id=0xC1)
+    intact = DataState(
+        "/var/lib/etcd",
+        exists=True,
+        has_wal=True,
+        database_bytes=20 << 20,
+        cluster_id=0xC1,
+        member_id=None,
+        created_at=None,
+    )
     return replace(intact, member_id=number, **overrides)
 
 
@@ -109,6 +117,7 @@ def node(number: int, **overrides: Any) -> NodeReport:
         "location": f"ssh 10.0.0.{number}",
         "login": f"ssh 10.0.0.{number}",
         "hostname": f"cp{number}",
+        "addresses": None,
         "clock": ClockReading(0.2, 0.6),
         "manifests": pod_manifests(number),
         "manifests_dir": "/etc/kubernetes/manifests",
@@ -145,7 +154,9 @@ def with_third_node(platform: str = "static-pod", **overrides: Any) -> HostsObse
 
 def unreachable_node(number: int, code: str = "node.unreachable") -> NodeReport:
     return NodeReport(
-        f"cp{number}", failure=Failure(code, "no response within 5 s", "Test the connection: ssh cp3 true")
+        f"cp{number}",
+        failure=Failure(code, "no response within 5 s", "Test the connection: ssh cp3 true"),
+        addresses=None,
     )
 
 

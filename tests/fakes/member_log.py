@@ -88,13 +88,13 @@ def remove(key: bytes, *, revision: int) -> Request:
 class MemberLogFile:
     """One WAL file. `first` is the index of its first entry, and `checksum` is the final CRC of the previous file."""
 
-    def __init__(self, *, first: int = 1, sequence: int = 0, checksum: int = 0) -> None:
+    def __init__(self, *, first: int = 1, sequence: int = 0, checksum: int = 0, member_id: int = 7) -> None:
         self.name = f"{sequence:016x}-{first if sequence else 0:016x}.wal"
         self.index = first - 1
         self.data = bytearray()
         self._checksum = checksum
         self.data += wal_frame(varint_field(1, 4) + varint_field(2, checksum))
-        self.record(1, varint_field(1, 7) + varint_field(2, 8))
+        self.record(1, varint_field(1, member_id) + varint_field(2, 8))
         if not sequence:
             self.record(5, varint_field(1, 0) + varint_field(2, 0))
 

@@ -56,7 +56,7 @@ class TalosHarness(FakeEnvironment):
     def __init__(self, world: World, *, lost: Collection[str] = (), journals: Sequence[Journal] = ()) -> None:
         super().__init__(now=START_TIME + timedelta(seconds=END_OF_TIME))
         self._world = world
-        self._lost = lost
+        self.declarations = {ADDRESSES[name]: UserDeclaration.LOST for name in lost}
         self.config_file = machine_config()
         """The configuration that the user specifies for blank machines."""
         self.fleet = FakeFleet(0)
@@ -106,8 +106,7 @@ class TalosHarness(FakeEnvironment):
                 read_data=partial(read_talos_data, dependencies=self.ports, cache={}),
             ),
         )
-        statements = {ADDRESSES[name]: UserDeclaration.LOST for name in self._lost}
-        observed = assess_cluster(ports, self.layout.cluster, statements=statements)
+        observed = assess_cluster(ports, self.layout.cluster, statements=self.declarations)
         return PlanningResult(observed, PlanAuthor("me@here", "0", self.context), options, None)
 
     def _add_node(self, name: str, machine: Machine) -> None:
@@ -118,11 +117,12 @@ class TalosHarness(FakeEnvironment):
         node.is_blank = machine.is_blank
         if machine.log is None:
             return
+        ids = {other: number for number, other in enumerate(self._world.machines, start=1)}
         flushed = machine.log._replace(revision=machine.log.revision - machine.unflushed)
         database = _database(flushed, self._members, name if machine.damage is Damage.VALUE else "")
         node.store_data(
             bytes(len(database)) if machine.damage is Damage.DATABASE else database,
-            wal=_wal(machine.log._replace(revision=1) if machine.damage is Damage.WAL else machine.log),
+            wal=_wal(machine.log._replace(revision=1) if machine.damage is Damage.WAL else machine.log, ids[name]),
             written_at=START_TIME + timedelta(seconds=machine.log.written_at),
         )
         if machine.damage is Damage.WAL:
@@ -130,7 +130,6 @@ class TalosHarness(FakeEnvironment):
         if not machine.responds:
             node.stop_etcd("Failed", "etcd exited")
             return
-        ids = {other: number for number, other in enumerate(self._world.machines, start=1)}
         running = [ids[voter] for voter, state in self._world.voters.items() if state.process is Process.RUNNING]
         has_leader = self._world.serving_data is not None and machine.process is Process.RUNNING
         node.serve(ids[name], self._members, leader_id=running[0] if has_leader else 0)
@@ -225,8 +224,8 @@ def _database(data: Data, members: tuple[Member, ...], damage: str) -> bytes:
 
 
 @cache
-def _wal(data: Data) -> bytes:
-    log = MemberLogFile()
+def _wal(data: Data, member_id: int) -> bytes:
+    log = MemberLogFile(member_id=member_id)
     log.entry(b"")  # The index of each write then equals its revision.
     log.add(*(put(key, value) for key, value in _puts(data)))
     return log.committed_bytes()

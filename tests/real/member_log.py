@@ -76,7 +76,7 @@ def _without_slow_disk(codes: tuple[str, ...]) -> tuple[str, ...]:
 
 def _all_codes(member: EtcdProcess) -> tuple[str, ...]:
     log = member.log_tail(lines=LOG_LINES).splitlines()
-    host = NodeReport(member.name, log_tail=tuple(log), is_running=member.is_running)
+    host = NodeReport(member.name, log_tail=tuple(log), is_running=member.is_running, addresses=None)
     findings = evaluate(HostsObservation(datetime.now(UTC), platform="systemd", nodes=(host,)))
     return tuple(finding.code for finding in findings if finding.code.startswith("log."))
 

@@ -40,7 +40,7 @@ def to_flags(settings: Mapping[str, str]) -> tuple[str, ...]:
 
 
 def to_report(settings: Mapping[str, str]) -> NodeReport:
-    return NodeReport("m1", etcd=replace(LAUNCH, settings=settings))
+    return NodeReport("m1", etcd=replace(LAUNCH, settings=settings), addresses=None)
 
 
 @pytest.mark.parametrize(

@@ -166,7 +166,12 @@ class _HealthyNode:
         settings = {"name": self.name, "initial-advertise-peer-urls": urls}
         etcd = LaunchConfig(self.name, "/var/lib/etcd", tuple(self._member.list_entry.peer_urls), (), settings=settings)
         return NodeReport(
-            self.name, hostname=self.name, etcd=etcd, etcd_version=self._member.version, is_running=self._member.is_up
+            self.name,
+            hostname=self.name,
+            etcd=etcd,
+            etcd_version=self._member.version,
+            is_running=self._member.is_up,
+            addresses=None,
         )
 
     def close(self) -> None:

@@ -431,7 +431,12 @@ def test_advice_for_a_crashing_kubelet(upgraded: RecoveryHarness, running: str, 
     install(upgraded, all_at(running))
     plan = plan_restore(upgraded)
     now = upgraded.clock.now()
-    node = NodeReport("cp1", kubelet=UnitState("kubelet.service", exists=True, active="activating"), kubelet_log=(log,))
+    node = NodeReport(
+        "cp1",
+        kubelet=UnitState("kubelet.service", exists=True, active="activating"),
+        kubelet_log=(log,),
+        addresses=None,
+    )
     findings = evaluate(HostsObservation(now, platform="static-pod", nodes=(node,)))
 
     checks = check_findings(plan, node, needs_by_node(plan.steps, "static-pod")["cp1"], findings, now=now)

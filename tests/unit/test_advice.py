@@ -123,6 +123,6 @@ def test_labels_and_plans_in_a_result_are_not_completed() -> None:
 
 
 def test_directory_with_a_space_is_one_argument() -> None:
-    [check] = describe_unmet_needs(NodeReport(name="cp1"), UnmetNeeds(directories=("/mnt/etcd data",)))
+    [check] = describe_unmet_needs(NodeReport(name="cp1", addresses=None), UnmetNeeds(directories=("/mnt/etcd data",)))
 
     assert "findmnt -T '/mnt/etcd data'" in check.next_step

@@ -29,7 +29,7 @@ from etcd_dr.config.connections import (
 )
 from etcd_dr.config.target import Target
 from etcd_dr.domain.cluster import Member
-from etcd_dr.domain.health.faults import stale_peer_urls
+from etcd_dr.domain.health.faults import check_peer_urls
 from etcd_dr.domain.members.urls import is_loopback, url_host_port
 from etcd_dr.domain.nodes.discovery import (
     CLIENT_PORT,
@@ -160,9 +160,9 @@ class ClusterDetector:
 
     def _has_moved(self, member: Member, node: DiscoveredNode) -> bool:
         report = self._read_report(node)
-        if report is None or report.etcd is None or report.data is None or report.data.member_id != member.id:
+        if report is None or report.data is None or report.data.member_id != member.id:
             return False
-        return bool(stale_peer_urls(report.etcd, report.data, listed=member.peer_urls, addresses=report.addresses))
+        return bool(check_peer_urls(report, listed=member.peer_urls).stale_urls)
 
     def _has_lost_address(self, node: DiscoveredNode) -> bool:
         report = self._read_report(node)

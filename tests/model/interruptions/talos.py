@@ -130,7 +130,7 @@ class _Node(FakeTalosNode):
             self.directories = {talos.DATA_DIRECTORY: ()}
             self.files = {path: body for path, body in self.files.items() if "/member/" not in path}
         elif data != self._written:
-            wal = MemberLogFile(first=data.log.database.applied_index, sequence=1)
+            wal = MemberLogFile(first=data.log.database.applied_index, sequence=1, member_id=data.member_id)
             wal.entry(b"")
             database = bytes(len(data.log.file)) if data.is_damaged else data.log.file
             self.store_data(database, wal=wal.committed_bytes(), written_at=self._site.clock.now())

@@ -211,6 +211,7 @@ def test_empty_cluster_next_to_moved_data_is_a_data_conflict(planning: PlanningH
         member_id=1,
         database_bytes=20480,
         set_aside=(MOVED_DATA_PATH,),
+        created_at=None,
     )
     planning.set_data_state(*ALL_MEMBERS, state=state)
 

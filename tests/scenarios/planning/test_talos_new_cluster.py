@@ -41,13 +41,22 @@ DISK_BYTES = 1 << 40
 
 
 def wiped_node(number: int, *, free_bytes: int = DISK_BYTES) -> NodeReport:
-    data = ProbeResult(DataState(DATA_DIRECTORY, exists=True))
+    data = ProbeResult(DataState.empty(DATA_DIRECTORY, exists=True))
     mounts = ProbeResult((MountUsage("/var", DISK_BYTES, free_bytes),))
     return report_from_talos(node(number, services=PREPARING, data_directory=data, mounts=mounts, **ETCD_UNRESPONSIVE))
 
 
 def stopped_node(number: int, *, written_at: datetime | None = NOW) -> NodeReport:
-    data = DataState(DATA_DIRECTORY, exists=True, has_wal=True, database_bytes=DATABASE_BYTES, written_at=written_at)
+    data = DataState(
+        DATA_DIRECTORY,
+        exists=True,
+        has_wal=True,
+        database_bytes=DATABASE_BYTES,
+        written_at=written_at,
+        cluster_id=None,
+        member_id=None,
+        created_at=None,
+    )
     services = etcd_service("Failed", healthy=None)
     return report_from_talos(node(number, services=services, data_directory=ProbeResult(data), **ETCD_UNRESPONSIVE))
 

@@ -240,11 +240,18 @@ class DataDirectory:
 
         Raises NodeUnreachable or NodeDenied if the directory cannot be inspected.
         """
-        report = report or NodeReport(self._session.node)
+        report = report or NodeReport(self._session.node, addresses=None)
         try:
             output = self._run(INSPECT).output.decode(errors="replace")
         except NodeFault as error:  # for example, a disk I/O error
-            data = DataState(self._data_dir, exists=True, damage=f"cannot read the directory: {error.message}")
+            data = DataState(
+                self._data_dir,
+                exists=True,
+                damage=f"cannot read the directory: {error.message}",
+                cluster_id=None,
+                member_id=None,
+                created_at=None,
+            )
             return replace(report, data=data)
 
         lines = [line.partition("=")[::2] for line in output.splitlines()]
@@ -306,7 +313,8 @@ class DataDirectory:
         )
         # A sandbox may hide the routing table, in which case the addresses are unknown.
         versions = (int(value) for name, value in lines if name == "strict_bind" and "address" in fields)
-        report = replace(report, addresses=frozenset(_parse_addresses(lines)), checked_ip_versions=frozenset(versions))
+        addresses = frozenset(_parse_addresses(lines)) or None
+        report = replace(report, addresses=addresses, checked_ip_versions=frozenset(versions))
         if "unmounted" in fields and is_bare_mount_point(state):
             return replace(report, data=None, missing_disk=MissingDisk(fields["unmounted"], state.directory))
         return replace(

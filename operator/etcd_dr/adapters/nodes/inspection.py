@@ -202,6 +202,7 @@ class NodeProbe:
             fences=sections.lines("fences"),
             listening=frozenset(listeners) if sections.lines("sockets") else None,
             addresses_by_port=listeners,
+            addresses=None,
         )
 
     def with_data(

@@ -280,7 +280,7 @@ class PodService(EtcdService):
 
     def inspect(self, probe: NodeProbe) -> NodeReport:
         self._with_volumes = True
-        report = NodeReport(self._name, self._shell.location)
+        report = NodeReport(self._name, self._shell.location, addresses=None)
         try:
             inspected = self._inspect(report, probe)
             if inspected.is_running and inspected.data is not None and self._has_exited():
@@ -318,13 +318,14 @@ class PodService(EtcdService):
             if reason := self._persistence_problem(launch) or self.mount_problem:
                 return replace(report, unknown_reason=reason)
             if self.has_no_volume:
-                return replace(report, data=DataState(launch.data_dir, exists=False))
+                return replace(report, data=DataState.empty(launch.data_dir, exists=False))
             report = probe.with_data(report, self.inspect_data)
         except NodeError as error:  # the information from the API is still useful
             return replace(report, unknown_reason=error.message)
-        # Omit the addresses, processes and files that describe the utility pod instead of the member.
+        # Omit the addresses, processes and files that describe the utility pod instead of the member. The pod's own
+        # addresses are no substitute, because a peer URL can also be the address of a Service.
         files = tuple(file for file in report.files if statefulset.is_mounted_from_api(file.path))
-        return replace(report, addresses=frozenset(), checked_ip_versions=frozenset(), programs_by_port={}, files=files)
+        return replace(report, addresses=None, checked_ip_versions=frozenset(), programs_by_port={}, files=files)
 
     def _read_settings(self) -> tuple[EtcdSettings, LaunchConfig | None]:
         command = self.report.command(self._name)

@@ -15,7 +15,8 @@ from etcd_dr.domain.findings import FindingCode
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.members.member_records import SNAPSHOT_NAME
 from etcd_dr.domain.members.urls import same_host_port, url_host_port
-from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
+from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.hints import ShellCommand, fill_hint, hint
 
 _MIN_FREE_BYTES = 16 << 20  # With less free space, etcd soon fails to allocate its next WAL file.
@@ -29,6 +30,14 @@ class FaultEvidence:
 
     evidence: str
     cause: Cause = Cause.NONE
+
+
+@dataclass(frozen=True, slots=True)
+class PeerUrlCheck:
+    """A member's registered peer URLs if all of them are outdated, or the reason why that cannot be determined."""
+
+    stale_urls: tuple[str, ...] = ()
+    unknown_reason: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -148,7 +157,8 @@ FAULTS: Mapping[Cause, Fault] = {
                 "If the cluster has quorum, update the peer URLs. Without quorum, peer URLs cannot be changed "
                 "(siderolabs/talos#12720). In that case, restore the old addresses or rebuild the cluster from the "
                 "existing data.",
-                "The addresses that etcd advertises on the node, compared with the member's peer URLs.",
+                "The addresses that etcd advertises on the node, compared with the member's peer URLs. On Talos "
+                "without quorum, those URLs come from the last minute of the members' logs.",
             ),
         ),
         summary="the member is registered with the peer URL {known}, but etcd on this node is configured with {own}",
@@ -265,27 +275,42 @@ def is_disk_full(*, free_bytes: int | None, free_inodes: int | None) -> bool:
     return (free_bytes is not None and free_bytes < _MIN_FREE_BYTES) or free_inodes == 0
 
 
-def stale_peer_urls(
-    launch: LaunchConfig, data: DataState | None, *, listed: Sequence[str] | None, addresses: frozenset[str]
-) -> tuple[str, ...]:
-    """Return a member's registered peer URLs if they are all outdated, or an empty tuple otherwise.
+def check_peer_urls(node: NodeReport, *, listed: Sequence[str] | None) -> PeerUrlCheck:
+    """Check whether any of a member's registered peer URLs still leads to its node.
 
-    A URL is outdated if it does not point to any of the node's IP `addresses`. `listed` contains the member's peer URLs
-    from the live member list. If `listed` is None, the URLs in the member's database are used.
+    `listed` contains the member's peer URLs from the live member list. If `listed` is None, the URLs in the member's
+    database are used. Host names are assumed to be current.
     """
-    if listed is None and data is not None and data.peek is not None:
-        listed = data.peek.peer_urls.get(data.member_id or 0)
-    registered = tuple(listed or ())
-    if not launch.peer_urls or any(same_host_port(old, new) for old in registered for new in launch.peer_urls):
+    launch = node.etcd
+    if launch is None or not launch.peer_urls:
+        return PeerUrlCheck(unknown_reason="the peer URLs in its settings are unknown")
+    registered = tuple(listed or ()) if listed is not None else _stored_peer_urls(node.data)
+    if not registered:
+        return PeerUrlCheck(unknown_reason="its entry in the member list could not be read")
+    if any(same_host_port(old, new) for old in registered for new in launch.peer_urls):
+        return PeerUrlCheck()
+
+    ports = {url_host_port(listener)[1] for listener in launch.peer_listeners}
+    hosts = {host for host, port in map(url_host_port, registered) if not ports or port in ports}
+    if not all(map(_is_ip_address, hosts)):
+        return PeerUrlCheck()
+    if hosts and node.addresses is None:
+        return PeerUrlCheck(
+            unknown_reason=f"it is registered with {','.join(registered)} and configured with "
+            f"{','.join(launch.peer_urls)}, but the node's addresses are unknown"
+        )
+    return PeerUrlCheck(stale_urls=registered if hosts.isdisjoint(node.addresses or ()) else ())
+
+
+def _stored_peer_urls(data: DataState | None) -> tuple[str, ...]:
+    if data is None or data.peek is None or data.member_id is None:
         return ()
-    return registered if all(_is_stale_url(url, addresses, launch) for url in registered) else ()
+    return tuple(data.peek.peer_urls.get(data.member_id, ()))
 
 
-def _is_stale_url(url: str, addresses: frozenset[str], launch: LaunchConfig) -> bool:
-    host, port = url_host_port(url)
-    if launch.peer_listeners and port not in {url_host_port(listener)[1] for listener in launch.peer_listeners}:
-        return True
+def _is_ip_address(host: str) -> bool:
     try:
-        return bool(addresses) and str(ipaddress.ip_address(host)) not in addresses
+        ipaddress.ip_address(host)
     except ValueError:
         return False
+    return True

@@ -144,15 +144,18 @@ class ConfigFileFault:
 class DataState:
     """The observed state of an etcd data directory.
 
-    `cluster_id` and `member_id` come from the metadata record of the first WAL file. Times use the node's clock.
+    `cluster_id` and `member_id` come from the metadata record of a WAL file. Times use the node's clock.
+
+    Shared checks depend on the IDs and on `created_at`, so these fields have no default. None means unknown.
     """
 
     directory: str
     exists: bool
     has_wal: bool = False
     database_bytes: int | None = None
-    cluster_id: int | None = None
-    member_id: int | None = None
+    cluster_id: int | None = field(kw_only=True)
+    """None on Talos, where the CA identifies the cluster. Compare `AssessmentInput.data_cluster_id` instead."""
+    member_id: int | None = field(kw_only=True)
     peek: DatabasePeek | None = None
     damage: str = ""
     """A description of the detected damage. An empty string does not guarantee that the data is intact."""
@@ -167,8 +170,12 @@ class DataState:
     """Whether the directory itself was deleted, which makes etcd exit within 30 seconds."""
     is_unused: bool = False
     """Whether etcd exited before it stored any cluster data, as after an interrupted first start or a failed join."""
-    created_at: datetime | None = None
-    """The creation time of the `member` directory or the WAL directory, whichever is later, or None if unknown."""
+    created_at: datetime | None = field(kw_only=True)
+    """The creation time of the `member` directory or the WAL directory, whichever is later."""
+
+    @classmethod
+    def empty(cls, directory: str, *, exists: bool) -> DataState:
+        return cls(directory, exists, cluster_id=None, member_id=None, created_at=None)
 
     @property
     def is_empty(self) -> bool:

@@ -44,7 +44,7 @@ class LostAddress:
 def find_lost_addresses(node: NodeReport) -> tuple[LostAddress, ...]:
     """Return the addresses that etcd cannot bind. The result is empty if the node's addresses are unknown."""
     launch = node.etcd
-    if launch is None or launch.uncertainty or node.is_blank:
+    if launch is None or launch.uncertainty or node.is_blank or node.addresses is None:
         return ()
     own = {address for address in map(_parse_address, node.addresses) if address is not None}
     flags_by_address: dict[_IpAddress, list[str]] = {}

@@ -3,6 +3,9 @@
 Unknown values (None, `NOT_PROBED` or empty) are distinct from values known to be absent. Paths refer to the node's file
 system, and settings are keyed by etcd flag name. Times are timezone-aware UTC and come from this machine's clock unless
 noted.
+
+If a check that all platforms share depends on a field, the field has no default, so that each platform must supply a
+value or None.
 """
 
 from __future__ import annotations
@@ -157,7 +160,8 @@ class NodeReport:
     hostname: str = ""
     clock: ClockReading | None = None
     """The offset of the clock that the node uses for log timestamps."""
-    addresses: frozenset[str] = frozenset()
+    addresses: frozenset[str] | None = field(kw_only=True)
+    """All IP addresses at which a peer can reach etcd on this node, or None if they are unknown."""
     checked_ip_versions: frozenset[int] = frozenset()
     """The IP versions for which a program is known to be unable to listen on any address other than `addresses`."""
     has_swap: bool = False

@@ -166,7 +166,7 @@ def adapt_to_pods(
         # An unreachable member is identified by its URL.
         hostname = (finding.member or "").rpartition("//")[2].partition(".")[0]
         pod = hostname if hostname in report.members else running_pod
-        node = next((candidate for candidate in nodes if candidate.name == pod), NodeReport(pod))
+        node = next((candidate for candidate in nodes if candidate.name == pod), NodeReport(pod, addresses=None))
         summary = finding.summary
         template = _NEXT_STEPS.get(finding.code)
         if finding.code in ("data.missing", "data.damaged") and node.is_running and (data := node.data) is not None:

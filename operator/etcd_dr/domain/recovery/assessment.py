@@ -140,6 +140,8 @@ class MemberAssessment:
     - `is_disputed` is true if a recovery found different data on the members, and could not tell which is correct.
     - `predates_recovery` is true if a later recovery superseded the member's data.
     - `rejects_client` is true if the member denies access to etcd-dr but may be serving other clients.
+    - `is_cut_off` is true if the member runs at a new address outside the quorum, on a platform that can update the
+      peer URLs only of members in the quorum. Restarting the member does not help.
     - `is_new_machine` is true if the node is a blank machine, or the user specified it with `--new-node`.
     - `foreign_observation` is set if the endpoint belongs to another cluster.
     """
@@ -174,6 +176,7 @@ class MemberAssessment:
     is_disputed: bool = False
     predates_recovery: bool = False
     rejects_client: bool = False
+    is_cut_off: bool = False
     is_new_machine: bool = False
     member: Member | None = None
     inspection: NodeInspection | None = None

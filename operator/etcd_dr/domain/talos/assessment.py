@@ -28,6 +28,7 @@ class TalosAssessmentRules(AssessmentRules):
     inspection_timeout_seconds = 30.0
     cluster_id_label = "cluster ID (derived from the Talos CA, not reported by etcd)"
     surviving_data_hint = choose_survivor_hint("a node")
+    updates_peer_urls = True  # internal/app/machined/pkg/controllers/etcd/advertised_peer.go
 
     def kubernetes_layout(self, inputs: AssessmentInput, rows: Sequence[MemberAssessment]) -> KubernetesLayout:
         """Return a layout without separate nodes, because Talos runs etcd on every control-plane node."""

@@ -8,9 +8,10 @@ from dataclasses import replace
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import DiskSpace, NodeReport
 from etcd_dr.domain.talos.maintenance import MaintenanceMachine
-from etcd_dr.domain.talos.node_state import DATA_DIRECTORY, TalosReport, mapping_or_empty, talos_launch
+from etcd_dr.domain.talos.node_state import DATA_DIRECTORY, TalosReport, items_or_empty, mapping_or_empty, talos_launch
 
 _IMAGE_TAG = re.compile(r":v?(\d+\.\d+\.\d+[^@]*)")
+_WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
 
 
 def talos_report(node: NodeReport | None) -> TalosReport | None:
@@ -29,7 +30,8 @@ def report_from_talos(talos: TalosReport) -> NodeReport:
     If a query failed, the corresponding fields are left unset, and `unknown_reason` contains the error.
 
     The etcd cluster ID is left unset because Talos does not report it. An ID derived from the cluster's CA would
-    not change after a recovery, so it could not distinguish old data from restored data.
+    not change after a recovery, so it could not distinguish old data from restored data. The member ID and the
+    database are added later by the assessment, because reading them requires the os:admin role.
     """
     launch = talos.launch
     mount = talos.mount(DATA_DIRECTORY if talos.has_etcd_volume else "/var")
@@ -44,8 +46,18 @@ def report_from_talos(talos: TalosReport) -> NodeReport:
         log_tail=tuple((talos.etcd_log.value or "").splitlines()),
         unknown_reason="; ".join(talos.problems),
         clock=talos.clock.value,
+        addresses=_peer_addresses(talos),
         platform_details=talos,
     )
+
+
+def _peer_addresses(talos: TalosReport) -> frozenset[str] | None:
+    """Return the addresses on which etcd listens for peers, which are all addresses unless subnets are configured."""
+    listeners = frozenset(map(str, items_or_empty(mapping_or_empty(talos.etcd_spec.value).get("listenPeerAddresses"))))
+    if listeners and listeners.isdisjoint(_WILDCARDS):
+        return listeners
+    sources = talos.peer_sources.value
+    return None if sources is None else sources.own.union(talos.advertised_addresses)
 
 
 def report_from_maintenance(name: str, machine: MaintenanceMachine, *, is_moved: bool = False) -> NodeReport:
@@ -57,8 +69,9 @@ def report_from_maintenance(name: str, machine: MaintenanceMachine, *, is_moved:
         name,
         is_running=False,
         etcd=talos_launch(name, [name.strip("[]")] if is_moved else [machine.host]),
-        data=DataState(DATA_DIRECTORY, exists=False),
+        data=DataState.empty(DATA_DIRECTORY, exists=False),
         platform_details=machine,
+        addresses=None,
     )
 
 

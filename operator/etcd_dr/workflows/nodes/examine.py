@@ -140,7 +140,7 @@ def examine_hosts(
         try:
             reports_by_name[node.name] = node.examine(reads_log=reads_logs, deadline=deadline)
         except EtcdDrError as error:
-            reports_by_name[node.name] = NodeReport(node.name, failure=Failure.of(error))
+            reports_by_name[node.name] = NodeReport(node.name, failure=Failure.of(error), addresses=None)
 
     pending = [start_task(examine, node) for node in nodes]
     if health_checks is not None:
@@ -161,5 +161,7 @@ def examine_hosts(
 
 def _timed_out_report(node: DiagnosableNode, deadline: float) -> NodeReport:
     return NodeReport(
-        node.name, failure=Failure(NodeUnreachable.code, f"no response within {format_timeout(deadline)}")
+        node.name,
+        failure=Failure(NodeUnreachable.code, f"no response within {format_timeout(deadline)}"),
+        addresses=None,
     )

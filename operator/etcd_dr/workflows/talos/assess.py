@@ -31,7 +31,7 @@ class TalosEvidenceReader(EvidenceReader):
 
     given_names: Mapping[str, str] = field(default_factory=dict)
     read_configs: Callable[[Catalog | None], Sequence[StoredConfig]] = lambda _: ()
-    read_data: Callable[[AssessmentInput, Assessment], AssessmentInput] | None = None
+    read_data: Callable[[AssessmentInput], AssessmentInput] | None = None
 
     def complete_inspections(
         self, inspections: tuple[NodeInspection, ...], catalog: Catalog | None
@@ -47,7 +47,7 @@ class TalosEvidenceReader(EvidenceReader):
         return ()  # The Talos API cannot read keys.
 
     def assign_addresses(self, inputs: AssessmentInput, moves: Mapping[str, str]) -> AssessmentInput:
-        moves = moves or plan_moves(assess(inputs))
+        moves = moves or plan_moves(assess(_with_any_names(inputs)))
         observation = _without_hosts(inputs.observation, {node.strip("[]") for node in moves})
         return replace(inputs, inspections=with_moves(inputs.inspections, moves), observation=observation)
 
@@ -55,8 +55,14 @@ class TalosEvidenceReader(EvidenceReader):
         self, ports: AssessPorts, inputs: AssessmentInput
     ) -> tuple[AssessmentInput, Assessment]:
         if self.read_data is not None:
-            inputs = self.read_data(inputs, assess(inputs))
+            with_data = self.read_data(_with_any_names(inputs))
+            inputs = replace(with_data, is_for_existing_plan=inputs.is_for_existing_plan)
         return inputs, assess(inputs)
+
+
+def _with_any_names(inputs: AssessmentInput) -> AssessmentInput:
+    """Accept any name in the user's declarations, because some members are known only from the copied databases."""
+    return replace(inputs, is_for_existing_plan=True)
 
 
 def _without_hosts(observation: Observation, hosts: Collection[str]) -> Observation:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection, Hashable, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -15,6 +15,7 @@ from typing import Protocol
 
 from etcd_dr.boltdb.peek import peek, records_up_to
 from etcd_dr.boltdb.single_pages import PeekFailed, ReadAt
+from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import MemberStatus
 from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.members.observation import EndpointObservation, ProbeResult
@@ -32,6 +33,7 @@ from etcd_dr.domain.recovery.record_samples import RecordSample
 from etcd_dr.domain.talos.reports import talos_report
 from etcd_dr.domain.talos.secrets import TALOS_CA, ca_id_of, fingerprint_machine_config
 from etcd_dr.domain.wal_position import WalPosition
+from etcd_dr.domain.write_ahead_log import WalUnreadable
 from etcd_dr.errors import EtcdError, FileUnreadable, LocalStorageFull, NodeFault, SnapshotDamaged
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.files import ScratchFile
@@ -46,6 +48,7 @@ from etcd_dr.workflows.recovery.inspection.replay_members import (
 )
 from etcd_dr.workflows.talos.disaster_copy import DisasterCopyDependencies
 from etcd_dr.workflows.talos.machine_configs import read_node_config
+from etcd_dr.workflows.talos.member_files import read_member_id
 from etcd_dr.workflows.talos.member_reader import open_member
 
 
@@ -70,10 +73,12 @@ CopyCache = dict[Hashable, tuple[Mapping[str, _CopiedData], ReplayedMembers]]
 
 
 def read_talos_data(
-    inputs: AssessmentInput, assessment: Assessment, *, dependencies: TalosDataDependencies, cache: CopyCache
+    inputs: AssessmentInput, *, dependencies: TalosDataDependencies, cache: CopyCache
 ) -> AssessmentInput:
-    """Return the inputs with the revisions, record samples and WAL positions of the members, and their comparison."""
-    inputs = replace(inputs, ca_cluster_id=_read_ca_id(inputs, assessment, dependencies))
+    """Return the inputs with the members' IDs, revisions, record samples and WAL positions, and their comparison."""
+    inspections = tuple(run_all(partial(_with_member_id, dependencies=dependencies), inputs.inspections))
+    inputs = replace(inputs, inspections=inspections, ca_cluster_id=_read_ca_id(inputs, dependencies))
+    assessment = assess(inputs)
     members = _members_to_copy(inputs, assessment)
     states = [(m.node, m.applied_index if m.is_live else m.written_at) for m in members]
     key = (len(inputs.snapshots), assessment.quorum, *inputs.member_faults, *states)
@@ -84,12 +89,26 @@ def read_talos_data(
     return examined.apply(_with_data(inputs, assessment, copies))
 
 
-def _read_ca_id(inputs: AssessmentInput, assessment: Assessment, dependencies: DisasterCopyDependencies) -> int | None:
+def _with_member_id(inspection: NodeInspection, *, dependencies: DisasterCopyDependencies) -> NodeInspection:
+    """Add the member ID from the WAL. Talos reports the ID only while etcd responds."""
+    report = inspection.report
+    if report is None or report.data is None or not report.data.has_wal:
+        return inspection
+    try:
+        with closing(dependencies.fleet.open(inspection.node)) as node:
+            member_id = read_member_id(node, deadline=dependencies.limits.call_deadline)
+    except (EtcdError, WalUnreadable):
+        return inspection
+    report = replace(report, data=replace(report.data, member_id=member_id))
+    return replace(inspection, node_state=replace(inspection.node_state, value=report))
+
+
+def _read_ca_id(inputs: AssessmentInput, dependencies: DisasterCopyDependencies) -> int | None:
     """Return the ID of the nodes' Talos CA. During a CA rotation, an ID that the store knows is preferred."""
     for endpoint in inputs.observation.endpoints:
         if endpoint.latest_status is not None:
             return endpoint.latest_status.cluster_id
-    for node in (member.node for member in assessment.members if talos_report(member.report) is not None):
+    for node in (inspection.node for inspection in inputs.inspections if talos_report(inspection.report) is not None):
         with suppress(EtcdError, NodeFault):
             config = read_node_config(dependencies.fleet, node, deadline=dependencies.limits.call_deadline)
             keys = fingerprint_machine_config(node, config).authority_keys(TALOS_CA)

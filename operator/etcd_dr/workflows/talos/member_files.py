@@ -9,7 +9,8 @@ from etcd_dr.boltdb.single_pages import PeekFailed
 from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.members.member_records import V2_MARKERS
 from etcd_dr.domain.talos.node_state import DATABASE_FILE
-from etcd_dr.domain.write_ahead_log import read_written_wal
+from etcd_dr.domain.wal_position import is_wal_name
+from etcd_dr.domain.write_ahead_log import WAL_HEAD_BYTES, read_wal_identity, read_written_wal
 from etcd_dr.errors import EtcdError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
@@ -100,6 +101,17 @@ class TalosMemberFiles:
                 next_step=hint("Check the state of etcd on this node:", ShellCommand("etcd-dr doctor")),
             )
         return {entry.name.rpartition("/")[2]: entry.size_bytes for entry in entries}
+
+
+def read_member_id(node: TalosNode, *, deadline: float) -> int | None:
+    """Return the member ID in the newest WAL file, or None if there is no WAL. Raises EtcdError or WalUnreadable."""
+    directory = f"{_MEMBER_DIRECTORY}/wal"
+    names = (entry.name.rpartition("/")[2] for entry in node.list_directory(directory, deadline=deadline) or ())
+    newest = max(filter(is_wal_name, names), default=None)
+    if newest is None:
+        return None
+    head = node.read_file(f"{directory}/{newest}", limit_bytes=WAL_HEAD_BYTES, deadline=deadline)
+    return read_wal_identity(head).member_id
 
 
 def _find_last_v2_marker(chunks: Iterable[bytes]) -> int | None:

@@ -20,7 +20,9 @@ from fakes.host_observations import NOW, YESTERDAY
 def test_renews_only_the_files_that_kubeadm_writes(
     path: str, key_directories: tuple[str, ...], is_renewable: bool
 ) -> None:
-    node = NodeReport("cp1", signing_keys=frozenset(f"/etc/kubernetes/{name}/ca.key" for name in key_directories))
+    node = NodeReport(
+        "cp1", signing_keys=frozenset(f"/etc/kubernetes/{name}/ca.key" for name in key_directories), addresses=None
+    )
     expired = HostCertificate(path, "tls-cert-file", "CN=a", YESTERDAY, YESTERDAY)
 
     assert can_renew(node, expired, now=NOW) is is_renewable

@@ -41,7 +41,14 @@ def member_data(member_id: int | None = 1, *, revision: int = 1000, cluster_id: 
     """Return an intact data directory whose database lists the members 1, 2 and 3."""
     peek = DatabasePeek(revision, consistent_index=revision, term=2, peer_urls=dict.fromkeys((1, 2, 3), ()))
     return DataState(
-        "/data", exists=True, has_wal=True, database_bytes=1000, cluster_id=cluster_id, member_id=member_id, peek=peek
+        "/data",
+        exists=True,
+        has_wal=True,
+        database_bytes=1000,
+        cluster_id=cluster_id,
+        member_id=member_id,
+        peek=peek,
+        created_at=None,
     )
 
 
@@ -60,7 +67,7 @@ class PodCluster:
         self._snapshots: list[Snapshot] = []
         for member_id, pod in enumerate(ALL_PODS, start=1):
             launch = LaunchConfig(pod, "/data", (f"http://{pod}:2380",), (f"http://{pod}:2379",))
-            self.nodes[pod] = NodeReport(pod, etcd=launch, data=member_data(member_id))
+            self.nodes[pod] = NodeReport(pod, etcd=launch, data=member_data(member_id), addresses=None)
             self._members[pod] = MemberAssessment(
                 name=pod,
                 node=pod,
@@ -115,7 +122,7 @@ class PodCluster:
         self.run_on_new_pvcs(*pods, at=at)
         for pod in pods:
             self.stop(pod, MemberVerdict.WIPED, revision=None)
-            self.update_node(pod, data=DataState("/data", exists=False))
+            self.update_node(pod, data=DataState.empty("/data", exists=False))
 
     def delete_namespace(self) -> None:
         self.lose_pvcs(*ALL_PODS)

@@ -159,9 +159,9 @@ def test_fits_if_the_margin_remains_free(missing_bytes: int, fits: bool) -> None
 
 def test_reserves_a_wal_file_for_each_running_member_on_the_file_system() -> None:
     reports = [
-        NodeReport("running", is_running=True, disk=disk("boot:1")),
-        NodeReport("stopped", is_running=False, disk=disk("boot:1")),
-        NodeReport("elsewhere", is_running=True, disk=disk("other:1")),
+        NodeReport("running", is_running=True, disk=disk("boot:1"), addresses=None),
+        NodeReport("stopped", is_running=False, disk=disk("boot:1"), addresses=None),
+        NodeReport("elsewhere", is_running=True, disk=disk("other:1"), addresses=None),
         None,
     ]
 

@@ -77,7 +77,15 @@ def member(
     clock: ClockReading | None = None,
 ) -> MemberAssessment:
     """Build a voting member whose data directory was inspected."""
-    data = DataState("/var/lib/etcd", exists=True, has_wal=True, created_at=created_at, written_at=written_at)
+    data = DataState(
+        "/var/lib/etcd",
+        exists=True,
+        has_wal=True,
+        created_at=created_at,
+        written_at=written_at,
+        cluster_id=None,
+        member_id=None,
+    )
     return MemberAssessment(
         name=name,
         node=name,
@@ -90,7 +98,7 @@ def member(
         revision=revision,
         is_live=verdict.is_reachable,
         data_cluster_id=CLUSTER_ID,
-        node_state=ProbeResult(NodeReport(name, data=data, clock=clock)),
+        node_state=ProbeResult(NodeReport(name, data=data, clock=clock, addresses=None)),
     )
 
 

@@ -40,8 +40,12 @@ def inspection(
     """Return a node inspection. `name` and the host `peer` are etcd's flags, and `member` is the ID in its data."""
     peer_urls = (f"https://{peer}.example:2380",) if peer else ()
     launch = LaunchConfig(name, "/data", peer_urls, ()) if name or peer else None
-    data = DataState("/data", exists=True, has_wal=True, cluster_id=CLUSTER_ID, member_id=member, peek=peek)
-    return NodeInspection(node, "", ProbeResult(NodeReport(node, is_running=False, etcd=launch, data=data)))
+    data = DataState(
+        "/data", exists=True, has_wal=True, cluster_id=CLUSTER_ID, member_id=member, peek=peek, created_at=None
+    )
+    return NodeInspection(
+        node, "", ProbeResult(NodeReport(node, is_running=False, etcd=launch, data=data, addresses=None))
+    )
 
 
 def stopped_node(
@@ -166,7 +170,7 @@ def test_removed_member_has_no_vote(
 def test_newest_database_identifies_a_member_that_never_started() -> None:
     """There is no other source: m1 does not respond after a restart without quorum, and m2 has no data."""
     launch = LaunchConfig("m2", "/data", ("https://m2.example:2380",), ())
-    empty = NodeReport("m2", is_running=False, etcd=launch, data=DataState("/data", exists=False))
+    empty = NodeReport("m2", is_running=False, etcd=launch, data=DataState.empty("/data", exists=False), addresses=None)
 
     table = member_table(
         NO_RESPONSES,
@@ -272,7 +276,7 @@ def test_each_unknown_member_gets_a_diagnostic_step() -> None:
     """For a reachable node, the step explains why its data could not be inspected."""
     problem = "there is no manifest etcd.yaml in /m"
     unreachable, reachable = members_with(MemberVerdict.UNKNOWN, MemberVerdict.UNKNOWN)
-    reachable = replace(reachable, node_state=ProbeResult(NodeReport("m2", unknown_reason=problem)))
+    reachable = replace(reachable, node_state=ProbeResult(NodeReport("m2", unknown_reason=problem, addresses=None)))
 
     steps = assess_quorum([unreachable, reachable], has_quorum=False, quorum_reason="").diagnostic_steps
 

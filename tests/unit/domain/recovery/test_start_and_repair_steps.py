@@ -412,7 +412,7 @@ def test_restarts_the_kubelets_of_the_api_servers_that_lost_etcd(
     running: list[MemberAssessment], restarted: list[str]
 ) -> None:
     api_server = ApiServerSetup(is_static_pod=True, is_declared=True)
-    report = NodeReport("api", writers={"kube-apiserver": True}, api_server=api_server)
+    report = NodeReport("api", writers={"kube-apiserver": True}, api_server=api_server, addresses=None)
     layout = KubernetesLayout(separate_nodes=(NodeInspection("api", "ssh api", ProbeResult(report)),))
 
     plan = start_plan(cluster(*running, STOPPED_CP3, kubernetes=layout))

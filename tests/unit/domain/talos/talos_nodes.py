@@ -30,9 +30,16 @@ from etcd_dr.errors import Failure
 from fakes.catalog import catalog_of, snapshot
 from fakes.clock import START_TIME
 
-WIPED = DataState("/var/lib/etcd", exists=True)
+WIPED = DataState.empty("/var/lib/etcd", exists=True)
 HAS_DATA = DataState(
-    "/var/lib/etcd", exists=True, has_wal=True, database_bytes=1 << 20, written_at=START_TIME - timedelta(minutes=5)
+    "/var/lib/etcd",
+    exists=True,
+    has_wal=True,
+    database_bytes=1 << 20,
+    written_at=START_TIME - timedelta(minutes=5),
+    cluster_id=None,
+    member_id=None,
+    created_at=None,
 )
 ORIGIN = PlanOrigin("R", "etcd-dr-token", START_TIME, "a@b", "0")
 _SNAPSHOT = snapshot(START_TIME - timedelta(hours=1), cluster_id=None)

@@ -9,7 +9,7 @@ from etcd_dr.domain.cluster import Member, MemberList, MemberStatus, format_etcd
 from etcd_dr.domain.findings import FindingCode, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation
-from etcd_dr.domain.health.faults import FAULTS, describe_fault, stale_peer_urls
+from etcd_dr.domain.health.faults import FAULTS, check_peer_urls, describe_fault
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.health.log_causes import Cause
@@ -384,7 +384,7 @@ def host_address_changed(observation: HostsObservation, node: NodeReport) -> Ite
     if node.etcd is None or not advertised_urls or (member is None and observation.members):
         return
     listed = member.peer_urls if member is not None else None
-    outdated_urls = stale_peer_urls(node.etcd, node.data, listed=listed, addresses=node.addresses)
+    outdated_urls = check_peer_urls(node, listed=listed).stale_urls
     registered_urls = listed or outdated_urls
     if not registered_urls or any(
         same_host_port(advertised, registered) for advertised in advertised_urls for registered in registered_urls

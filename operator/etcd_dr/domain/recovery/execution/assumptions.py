@@ -302,8 +302,12 @@ class AssumptionCheck:
     @cached_property
     def _stored_urls(self) -> tuple[set[str], set[str]]:
         """The peer URLs that the old cluster's newest database listed during planning, and those that it lists now."""
-        old_id = self._planned.cluster_id
-        pairs = [(old, now) for old, now in self._pairs_with_old_data if now.data == old_id and now.stored_peer_urls]
+        old_ids = (self._planned.cluster_id, "unknown")  # On Talos, the data has no cluster ID.
+        pairs = [
+            (old, now)
+            for old, now in self._pairs_with_old_data
+            if now.data in old_ids and now.stored_peer_urls and not _is_foreign(now)
+        ]
         if not pairs:
             return set(), set()
         planned, now = max(pairs, key=lambda pair: pair[1].applied_index or 0)

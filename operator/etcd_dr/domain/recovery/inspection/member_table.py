@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
@@ -14,6 +14,7 @@ from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.cluster_view import ClusterView, status_of
 from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation
 from etcd_dr.domain.members.urls import same_host_port, url_host_port
+from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.recovery.assessment import (
     AssessmentInput,
     MemberAssessment,
@@ -92,7 +93,7 @@ def build_member_table(inputs: AssessmentInput, view: ClusterView, *, cluster_id
         if inspection.node in matched_nodes:
             continue
         data = inspection.data
-        has_cluster_data = data is not None and data.cluster_id is not None and data.cluster_id == cluster_id
+        has_cluster_data = data is not None and cluster_id is not None and inputs.data_cluster_id(data) == cluster_id
         # An unmatched node counts as a voter only if the member list is missing or may be outdated.
         is_voter = not members or (view.members is None and has_cluster_data)
         row = _build_row(None, inspection, view, is_voter=is_voter)
@@ -119,7 +120,7 @@ def _raft_ignores_removed_members(view: ClusterView) -> bool:
 
 
 def _newest_database(inputs: AssessmentInput, view: ClusterView, cluster_id: int | None) -> DatabasePeek | None:
-    """Return the database with the highest applied index, or None if the live member list is at least as new.
+    """Return the newest database, or None if the live member list is at least as new.
 
     The live member list can be outdated. For example, if all other members are down, a removed member may keep running
     and report its old member list. A learner responds, but does not report a member list.
@@ -127,13 +128,14 @@ def _newest_database(inputs: AssessmentInput, view: ClusterView, cluster_id: int
     databases = []
     for inspection in inputs.inspections:
         data = inspection.data
-        if not data or not data.peek or data.cluster_id != cluster_id:
+        if not data or not data.peek or inputs.data_cluster_id(data) != cluster_id:
             continue
         # A database that does not list its own member belongs to a removed member or has no usable member list.
         if data.member_id in data.peek.peer_urls:
             databases.append(data.peek)
 
-    newest = max(databases, key=_applied_index, default=None)
+    # A restore starts a new Raft log, and on Talos it does not change the ID by which the data was selected above.
+    newest = max(databases, key=lambda peek: (peek.revision, _applied_index(peek)), default=None)
     live_index = max((status.raft_applied_index for _, status in view.statuses), default=0)
     is_needed = newest is not None and (view.members is None or _applied_index(newest) > live_index)
     return newest if is_needed else None
@@ -197,8 +199,8 @@ def _match_nodes(
     cluster_id: int | None,
     api_addresses: Mapping[str, str],
 ) -> dict[int, NodeInspection]:
-    matches: dict[int, NodeInspection] = {}
-    matched_nodes: set[str] = set()
+    matches = _match_by_data(members, inspections, cluster_id)
+    matched_nodes = {inspection.node for inspection in matches.values()}
     for criterion in range(5):
         for member in members:
             unmatched = (inspection for inspection in inspections if inspection.node not in matched_nodes)
@@ -214,6 +216,38 @@ def _match_nodes(
                 matches[member.id] = inspection
                 matched_nodes.add(inspection.node)
     return matches
+
+
+def _match_by_data(
+    members: Sequence[Member], inspections: Sequence[NodeInspection], cluster_id: int | None
+) -> dict[int, NodeInspection]:
+    """Match the members whose data identifies their node, even if the nodes have exchanged their addresses.
+
+    The data could also be a copy on another member's node. It therefore counts only if no other node has it, and if
+    either this node alone has the member's name, or the data of the member at this node's address was found too.
+    """
+    nodes_by_id: dict[int | None, list[NodeInspection]] = defaultdict(list)
+    for inspection in inspections:
+        data = inspection.data
+        if data is not None and not inspection.is_new and _may_belong_to(data, cluster_id):
+            nodes_by_id[data.member_id].append(inspection)
+    located = [member for member in members if len(nodes_by_id[member.id]) == 1]
+    matches = {}
+    for member in located:
+        [inspection] = nodes_by_id[member.id]
+        named = [other for other in inspections if other.launch and other.launch.member_name == member.name]
+        if named == [inspection] or any(_has_peer_url(inspection, other) for other in located):
+            matches[member.id] = inspection
+    return matches
+
+
+def _may_belong_to(data: DataState, cluster_id: int | None) -> bool:
+    return cluster_id is None or data.cluster_id in (None, cluster_id)
+
+
+def _has_peer_url(inspection: NodeInspection, member: Member) -> bool:
+    launch = inspection.launch
+    return launch is not None and any(same_host_port(a, b) for a in launch.peer_urls for b in member.peer_urls)
 
 
 def _match_criteria(
@@ -232,9 +266,9 @@ def _match_criteria(
     node_name = _K3S_NAME_SUFFIX.sub("", member.name) if has_name_suffix else member.name
     matches_by_name = not inspection.is_new
     return (
-        launch is not None and any(same_host_port(a, b) for a in launch.peer_urls for b in member.peer_urls),
+        _has_peer_url(inspection, member),
         matches_by_name and launch is not None and bool(member.name) and launch.member_name == member.name,
-        data is not None and data.member_id == member.id and cluster_id in (None, data.cluster_id),
+        data is not None and data.member_id == member.id and _may_belong_to(data, cluster_id),
         matches_by_name and inspection.node == node_name,
         bool(hosts & {inspection.node, *re.split(r"[@\s/\[\]]+", inspection.location)}),
     )

@@ -20,7 +20,14 @@ from datetime import timedelta
 
 from etcd_dr.domain.cluster import INITIAL_REVISION, MemberStatus, format_etcd_id, parse_etcd_id
 from etcd_dr.domain.health.address_advice import describe_lost_addresses
-from etcd_dr.domain.health.faults import FaultEvidence, fault_evidence, has_only_wal, is_disk_full, stale_peer_urls
+from etcd_dr.domain.health.faults import (
+    FaultEvidence,
+    PeerUrlCheck,
+    check_peer_urls,
+    fault_evidence,
+    has_only_wal,
+    is_disk_full,
+)
 from etcd_dr.domain.health.log_causes import (
     Cause,
     LogFinding,
@@ -127,6 +134,11 @@ class ClusterEvidence:
         """Return evidence that the running cluster was bootstrapped after `data` was created, or an empty string."""
         return self.rules.detect_later_bootstrap(self.inputs, data) if self.has_quorum else ""
 
+    def check_peer_urls(self, row: MemberAssessment, state: NodeReport) -> PeerUrlCheck:
+        """A snapshot's member list is ignored, because the peer URLs may have been updated since."""
+        listed = row.member.peer_urls if self.view.members is not None and row.member else None
+        return check_peer_urls(state, listed=listed)
+
     def is_suspected_corrupt(self, member_id: int | None) -> bool:
         if member_id is None or member_id in self.divergence.matching:
             return False
@@ -208,11 +220,17 @@ class _MemberEvaluator:
             declaration=self._declaration,
             cause=self._cause,
             can_be_source=self._can_be_source,
+            is_cut_off=self._is_cut_off(),
             is_leader=bool(status and status.is_leader),
             rejects_client=row.observation is None and any(map(rejects_client, row.failed_endpoints)),
             version=(status.version if status else None) or (state.etcd_version if state else None),
             alarms=self._cluster.alarms.get(member_id, ()) if member_id is not None else (),
         )
+
+    def _is_cut_off(self) -> bool:
+        has_moved = self._cause is Cause.ADDRESS_CHANGED and self._cluster.rules.updates_peer_urls
+        is_outside_quorum = self._verdict in (MemberVerdict.ANSWERS, MemberVerdict.DOWN)
+        return has_moved and is_outside_quorum and self._result.is_running
 
     def evaluate_live(self, observation: EndpointObservation, status: MemberStatus) -> None:
         self._read_status(status)
@@ -240,7 +258,8 @@ class _MemberEvaluator:
         self._can_be_source = True
         self._check_data_and_alarms(status)
         self._record_fault(_find_deleted_files(self._row.report))
-        if not self._cause:
+        will_be_updated = self._verdict is MemberVerdict.HEALTHY and self._cluster.rules.updates_peer_urls
+        if not self._cause and not will_be_updated:
             self._record_fault(self._find_address_change())
         self._check_certificates(observation)
 
@@ -567,8 +586,7 @@ class _MemberEvaluator:
         state = self._row.report
         if state is None or state.etcd is None:
             return None
-        listed_urls = row.member.peer_urls if self._cluster.view.members is not None and row.member else None
-        stale_urls = stale_peer_urls(state.etcd, state.data, listed=listed_urls, addresses=state.addresses)
+        stale_urls = self._cluster.check_peer_urls(row, state).stale_urls
         if not stale_urls:
             return None
         current_urls = ",".join(state.etcd.peer_urls)
@@ -576,7 +594,9 @@ class _MemberEvaluator:
             "replace the member. Do not use `etcdctl member update` on a learner. On etcd 3.4 and 3.5, the learner "
             "could then never be promoted"
         )
-        if row.is_voter:
+        if row.is_voter and self._cluster.rules.updates_peer_urls:
+            remedy = "wait until the member is healthy and the node has updated the peer URL, or replace the member"
+        elif row.is_voter:
             member = format_etcd_id(row.id) if row.id is not None else "ID"
             remedy = hint(
                 "update the member list:", ShellCommand(f"etcdctl member update {member} --peer-urls={current_urls}")

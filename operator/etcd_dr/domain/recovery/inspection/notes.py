@@ -15,6 +15,7 @@ from etcd_dr.domain.recovery.assessment import (
     Assessment,
     AssessmentInput,
     MemberAssessment,
+    MemberVerdict,
     NodeInspection,
     QuorumStatus,
 )
@@ -47,6 +48,7 @@ def cluster_notes(
         yield inputs.in_progress
     yield from describe_expired_client_certificates(inputs)
     yield from _member_notes(members)
+    yield from _address_notes(evidence, members)
     yield from _member_list_notes(evidence.view, table, members)
     if evidence.has_quorum:
         yield from _deleted_keys_notes(inputs)
@@ -127,6 +129,22 @@ def _member_notes(members: Sequence[MemberAssessment]) -> Iterator[str]:
             yield f"ignoring --assume-{member.declaration} for {member.name}: {member.contradiction}"
         if member.id is None and not member.is_voter and not member.is_new_machine:
             yield member.unlisted_note
+
+
+def _address_notes(evidence: ClusterEvidence, members: Sequence[MemberAssessment]) -> Iterator[str]:
+    """Name the harmless address changes, and the members outside the quorum whose address could not be checked."""
+    for member in members:
+        if member.report is None or member.cause or not member.is_running:
+            continue
+        check = evidence.check_peer_urls(member, member.report)
+        is_outside_quorum = member.verdict in (MemberVerdict.ANSWERS, MemberVerdict.DOWN)
+        if check.stale_urls and member.verdict is MemberVerdict.HEALTHY:
+            yield (
+                f"the address of {member.name} has changed. The member is healthy, so its node will update the "
+                f"registered peer URL {','.join(check.stale_urls)}"
+            )
+        elif check.unknown_reason and is_outside_quorum and len(members) > 1:
+            yield f"cannot check whether the address of {member.name} has changed: {check.unknown_reason}"
 
 
 def _member_list_notes(view: ClusterView, table: MemberTable, members: Sequence[MemberAssessment]) -> Iterator[str]:

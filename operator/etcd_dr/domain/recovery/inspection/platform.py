@@ -32,6 +32,8 @@ class AssessmentRules(ABC):
         "If a member still has the data, do not restore. See `etcd-dr docs recover-quorum`."
     )
     """The alternative to a restore, for a cluster that lacks data that the store has."""
+    updates_peer_urls: ClassVar[bool] = False
+    """Whether each node registers its new address once its member is healthy, and etcd-dr cannot do so."""
 
     @property
     @abstractmethod

@@ -55,17 +55,32 @@ def assess_quorum(
         _describe_members(unknown, "is in an unknown state", "are in an unknown state"),
     )
     summary = ". ".join(filter(None, sentences))
-    if len(intact) >= needed and len(voters) > 1 and all(m.cause is Cause.ADDRESS_CHANGED for m in intact):
+    if len(intact) >= needed and len(voters) > 1 and (moved := _describe_address_changes(intact, needed=needed)):
         return QuorumAssessment(
             QuorumStatus.LOST_FOR_GOOD,
-            f"{summary}. The members cannot reach each other because all of their addresses have changed. If you "
-            "restore the old addresses, the cluster regains quorum without data loss",
+            f"{summary}. The members cannot reach each other because {moved}. If you restore the old addresses, the "
+            "cluster regains quorum without data loss",
         )
     if len(intact) >= needed:
         return _unknown_quorum(access_problem) if access_problem else QuorumAssessment(QuorumStatus.MAY_RETURN, summary)
     if len(voters) - len(lost) < needed:
         return QuorumAssessment(QuorumStatus.LOST_FOR_GOOD, summary)
     return QuorumAssessment(QuorumStatus.CANNOT_TELL, summary, tuple(_diagnostic_hint(m) for m in unknown))
+
+
+def _describe_address_changes(intact: Sequence[MemberAssessment], *, needed: int) -> str:
+    """Return the address changes that keep the members with data from forming a quorum, or an empty string.
+
+    Two members can communicate if one of them reaches the other, because the connection carries the messages of both
+    (rafthttp/peer.go). A single member at its old address is therefore enough, unless all members are already running
+    and have still not formed a quorum.
+    """
+    if all(member.cause is Cause.ADDRESS_CHANGED for member in intact):
+        return "all of their addresses have changed"
+    cut_off = [member.name for member in intact if member.is_cut_off]
+    if len(intact) - len(cut_off) < needed and all(member.is_running for member in intact):
+        return f"the address of {' and of '.join(cut_off)} has changed"
+    return ""
 
 
 def without_added_machines(members: Sequence[MemberAssessment]) -> list[MemberAssessment]:

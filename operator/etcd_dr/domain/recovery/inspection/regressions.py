@@ -559,7 +559,7 @@ def highest_recorded_revision(evidence: AssessmentInput, cluster_ids: Collection
     directories = [
         inspection.data
         for inspection in evidence.inspections
-        if inspection.data is not None and inspection.data.cluster_id in cluster_ids
+        if inspection.data is not None and evidence.data_cluster_id(inspection.data) in cluster_ids
     ]
     statuses = [
         endpoint.latest_status for endpoint in evidence.observation.endpoints if endpoint.latest_status is not None

@@ -123,6 +123,8 @@ def _is_replaceable(assessment: Assessment, member: MemberAssessment) -> bool:
     if member.verdict is MemberVerdict.UNKNOWN and member.launch is None:
         # The candidate is listed so that the user sees the manual steps.
         return assessment.has_quorum
+    if member.is_cut_off and assessment.has_quorum:
+        return True
     return member.verdict.is_permanently_lost or member.cause in _LEARNER_CAUSES
 
 

@@ -207,7 +207,7 @@ def test_commands_use_sudo_if_required() -> None:
     ],
 )
 def test_programs_outside_the_secure_path_of_sudo_run_in_a_login_shell(command: str, expected: str) -> None:
-    node = NodeReport(name="cp1", needs_sudo=True)
+    node = NodeReport(name="cp1", needs_sudo=True, addresses=None)
 
     assert node.command(command) == expected
 
@@ -530,7 +530,7 @@ def test_only_a_fatal_log_cause_explains_an_unreachable_member(cause: str, reaso
     health.make_unreachable("m2")
     report = health.report()
     etcd = replace(LAUNCH, member_name="m2", settings={"name": "m2", "advertise-client-urls": endpoint_of("m2")})
-    stopped = NodeReport("node-2", etcd=etcd, log_tail=ETCD_LOGS[cause] * 2, is_running=False)
+    stopped = NodeReport("node-2", etcd=etcd, log_tail=ETCD_LOGS[cause] * 2, is_running=False, addresses=None)
 
     explained = with_log_causes(report, HostsObservation(report.taken_at, platform="systemd", nodes=(stopped,)))
 

@@ -37,7 +37,9 @@ def evaluate_with_health_and_doctor(documents: StatefulSetDocuments) -> tuple[Fi
     """Return the findings of `status health`, and assert that `doctor` reports the same."""
     report = documents.report()
     health_findings = evaluate(ClusterCheck(healthy(), platform_state=ProbeResult(report)))
-    doctor_findings = evaluate(HostsObservation(START_TIME, "pods", (with_statefulset(NodeReport("etcd-0"), report),)))
+    doctor_findings = evaluate(
+        HostsObservation(START_TIME, "pods", (with_statefulset(NodeReport("etcd-0", addresses=None), report),))
+    )
     assert outlines(doctor_findings) == outlines(health_findings)
     return health_findings
 
@@ -285,7 +287,7 @@ def test_new_pvcs_are_a_warning_only_if_data_is_missing(snapshot_revision: int, 
 
 def as_pod(node: NodeReport, name: str) -> NodeReport:
     """Return the report without the host information that a temporary utility pod cannot read."""
-    blank = NodeReport(name)
+    blank = NodeReport(name, addresses=None)
     return replace(
         with_statefulset(replace(node, name=name), StatefulSetDocuments().report()),
         fences=(),
