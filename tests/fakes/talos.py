@@ -13,6 +13,7 @@ import hashlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from pathlib import PurePosixPath
 from types import TracebackType
 from typing import Self, cast
 from urllib.parse import urlsplit
@@ -126,7 +127,12 @@ class FakeTalosNode:
     etcd_log: str = ""
 
     roles: tuple[str, ...] = ("os:admin",)
+    release: str = "v1.13.9"
     mode: str = "metal"
+    peers: Callable[[], Iterable[FakeTalosNode]] = tuple
+    """Returns the nodes of the fleet, which notice that this member leaves."""
+    wiped_labels: list[str] = field(default_factory=list)
+    other_mounts: tuple[MountUsage, ...] = ()
     var_mount: MountUsage = field(default_factory=lambda: MountUsage("/var", 50 << 30, 40 << 30))
     data_partition: str = "EPHEMERAL"
     restore_fails_with: str = ""
@@ -167,17 +173,27 @@ class FakeTalosNode:
                 self.fail(call, MemberTimeout(f"{call} request timed out"))
 
     def store_data(self, database: bytes, *, wal: bytes = bytes(64), written_at: datetime | None = None) -> None:
-        self.directories = {DATA_DIRECTORY: (FileEntry("member", 0, is_directory=True),)}
+        self.directories[DATA_DIRECTORY] = (FileEntry("member", 0, is_directory=True),)
         for directory, name, body in (("snap", "db", database), ("wal", _WAL_NAME, wal)):
             path = f"{DATA_DIRECTORY}/member/{directory}"
             self.directories[path] = (FileEntry(name, len(body), is_directory=False, modified_at=written_at),)
             self.files[f"{path}/{name}"] = [body]
 
+    def add_file(self, path: str) -> None:
+        """Add an empty file, and its parent directories, to the listings."""
+        for child in (PurePosixPath(path), *PurePosixPath(path).parents[:-1]):
+            entry = FileEntry(child.name, 0, is_directory=str(child) != path)
+            self.directories[str(child.parent)] = tuple({*self.directories.get(str(child.parent), ()), entry})
+
     def lose_data(self) -> None:
-        self.etcd_log = ""
-        self.directories = {DATA_DIRECTORY: ()}
-        self.files = {BOOT_ID_FILE: self.files[BOOT_ID_FILE]}
+        self._delete_etcd_files()
         self.boot()
+
+    def _delete_etcd_files(self) -> None:
+        self.etcd_log = ""
+        self.directories = {path: rows for path, rows in self.directories.items() if DATA_DIRECTORY not in path}
+        self.directories[DATA_DIRECTORY] = ()
+        self.files = {BOOT_ID_FILE: self.files[BOOT_ID_FILE]}
 
     def boot(self) -> None:
         """Boot with a new boot ID. If the node has no data, etcd waits to join a cluster."""
@@ -217,7 +233,7 @@ class FakeTalosNode:
 
     def version(self, *, deadline: float) -> TalosVersion:
         self._start_call("Version")
-        return TalosVersion("v1.13.9", mode=self.mode)
+        return TalosVersion(self.release, mode=self.mode)
 
     def services(self, *, deadline: float) -> tuple[ServiceReport, ...]:
         self._start_call("ServiceList")
@@ -253,7 +269,7 @@ class FakeTalosNode:
 
     def mounts(self, *, deadline: float) -> tuple[MountUsage, ...]:
         self._start_call("Mounts")
-        return (self.var_mount,)
+        return (self.var_mount, *self.other_mounts)
 
     def logs(self, service: str, *, lines: int, deadline: float) -> str:
         self._start_call(f"Logs {service}")
@@ -317,6 +333,9 @@ class FakeTalosNode:
         self._start_call("Reset")
         if self.mode == "container":
             raise self.api_error("Reset", "refused", f'failed to reset: volume "{labels[0]}" is not located')
+        self.wiped_labels += labels
+        if "EPHEMERAL" in labels:
+            self.directories = {path: rows for path, rows in self.directories.items() if DATA_DIRECTORY in path}
         if self.data_partition in labels:
             self.lose_data()
         else:
@@ -329,6 +348,20 @@ class FakeTalosNode:
             raise self.api_error("Reboot", "not-ready", "method is not supported in container mode")
         self.boot()
         return "actor"
+
+    def leave_cluster(self, *, deadline: float) -> None:
+        self._start_call("EtcdLeaveCluster")
+        if not self.reports[0].is_healthy:
+            raise MemberTimeout("EtcdLeaveCluster request timed out", subject=self.address)
+        if len([member for member in self.members if not member.is_learner]) < 2:
+            detail = "etcdserver: re-configuration failed due to not enough started members"
+            raise self.api_error("EtcdLeaveCluster", "refused", detail)
+        member_id = self.status.member_id
+        for peer in self.peers():
+            peer.members = tuple(member for member in peer.members if member.id != member_id)
+        self._delete_etcd_files()
+        self.stop_etcd("Finished", "Service finished successfully")
+        self._inject_lost_response("EtcdLeaveCluster")
 
     def remove_member(self, member_id: int, *, deadline: float) -> None:
         self._start_call("EtcdRemoveMemberByID")
@@ -398,7 +431,7 @@ class FakeFleet:
 
     def add(self, name: str, host: str) -> FakeTalosNode:
         """Add a control-plane node without data, which waits to join a cluster."""
-        node = FakeTalosNode(f"{host}:50000", files={BOOT_ID_FILE: [b"0a1b2c3c\n"]})
+        node = FakeTalosNode(f"{host}:50000", files={BOOT_ID_FILE: [b"0a1b2c3c\n"]}, peers=self._nodes.values)
         node.lose_data()
         node.reports += (ServiceReport("kubelet", "Running", True),)
         node.publish(ETCD_SPEC, "etcd", {"name": name, "advertisedAddresses": [host], "extraArgs": {}})

@@ -15,6 +15,7 @@ from etcd_dr.domain.talos.steps import (
     TalosCopyData,
     TalosDefragmentMember,
     TalosDisarmAlarms,
+    TalosLeave,
     TalosPreflight,
     TalosReboot,
     TalosRemoveMember,
@@ -33,7 +34,7 @@ CHECKS = {
     TalosCopyData,
 }
 """Steps that can fail because of a condition that existed before the recovery."""
-IRREVERSIBLE = {TalosWipe, TalosRemoveMember, TalosBootstrap}
+IRREVERSIBLE = {TalosLeave, TalosWipe, TalosRemoveMember, TalosBootstrap}
 OTHERS = {
     TalosApplyConfig,
     steps.TakeSnapshot,
@@ -60,4 +61,4 @@ def check_step_order(plan: Plan) -> None:
         assert max(phases(*CHECKS) + safety_snapshots) < min(changes), "a check follows an irreversible change"
     if installations := phases(TalosApplyConfig):
         assert max(phases(*CHECKS - {TalosCopyData})) < min(installations), "a check follows an installation"
-        assert all(max(installations) < wipe for wipe in phases(TalosWipe)), "an installation follows a wipe"
+        assert all(max(installations) < wipe for wipe in phases(TalosLeave, TalosWipe)), "an installation follows a wipe"

@@ -39,7 +39,7 @@ from etcd_dr.errors import (
     VerificationFailed,
 )
 from etcd_dr.workflows.recovery.steps.execution import PlatformAccess
-from etcd_dr.workflows.talos import data_backup, joining, member_steps
+from etcd_dr.workflows.talos import bootstrap, data_backup, joining, member_steps, wiping
 from etcd_dr.workflows.talos import node_steps as talos_steps
 from fakes.talos import FakeTalosNode
 from scenarios.talos_runner import CP1_ADDRESS, CP2_ADDRESS, CP3_ADDRESS, TalosRunner
@@ -137,7 +137,7 @@ def test_preflight_rejects_a_full_disk_that_will_not_be_wiped(runner: TalosRunne
 
 
 def test_wipe_is_confirmed_by_a_new_boot_id(runner: TalosRunner) -> None:
-    facts = runner.execute(talos_steps.wipe, WIPE)
+    facts = runner.execute(wiping.wipe, WIPE)
 
     assert facts["was_reset"] is True
     assert facts["boot_id"] == SECOND_BOOT_ID
@@ -147,7 +147,7 @@ def test_wipe_is_confirmed_by_a_new_boot_id(runner: TalosRunner) -> None:
 def test_wipe_skips_an_empty_node(runner: TalosRunner) -> None:
     runner.cp1.lose_data()
 
-    facts = runner.execute(talos_steps.wipe, WIPE)
+    facts = runner.execute(wiping.wipe, WIPE)
 
     assert facts["boot_id"] == SECOND_BOOT_ID
     assert "Reset" not in runner.cp1.calls
@@ -157,7 +157,7 @@ def test_wipe_waits_for_the_reboot_after_a_lost_response(runner: TalosRunner) ->
     runner.cp1.fail("Reset", MemberUnreachable("no route"))
     runner.call_later(10, runner.cp1.lose_data)
 
-    runner.execute(talos_steps.wipe, WIPE)
+    runner.execute(wiping.wipe, WIPE)
 
     assert runner.elapsed_seconds == 10
     assert runner.cp1.calls.count("Reset") == 1
@@ -167,17 +167,17 @@ def test_wipe_times_out_if_the_node_does_not_reboot(runner: TalosRunner) -> None
     runner.cp1.fail("Reset", MemberUnreachable("no route"))
 
     with raises_exactly(MemberTimeout, "the node has not rebooted"):
-        runner.execute(talos_steps.wipe, WIPE)
+        runner.execute(wiping.wipe, WIPE)
 
     assert runner.elapsed_seconds == 60
     assert runner.cp1.calls.count("Reset") == 1
 
 
-def test_wipe_times_out_if_the_data_is_on_another_partition(runner: TalosRunner) -> None:
+def test_wipe_fails_if_the_data_is_on_another_partition(runner: TalosRunner) -> None:
     runner.cp1.data_partition = "ETCD"
 
-    with raises_exactly(MemberTimeout, "etcd is Running"):
-        runner.execute(talos_steps.wipe, WIPE)
+    with raises_exactly(NodeFault, "did not wipe its etcd data"):
+        runner.execute(wiping.wipe, WIPE)
 
     assert runner.cp1.calls.count("Reset") == 1
 
@@ -190,7 +190,7 @@ AWAIT_READY = TalosAwaitReady(nodes=(CP1_ADDRESS,), deadline_seconds=10, **STEP_
 def test_empty_node_is_ready_immediately(runner: TalosRunner) -> None:
     runner.cp1.lose_data()
 
-    facts = runner.execute(talos_steps.await_ready, AWAIT_READY)
+    facts = runner.execute(wiping.await_ready, AWAIT_READY)
 
     assert facts["nodes"] == 1
     assert runner.elapsed_seconds == 0
@@ -201,7 +201,7 @@ def test_node_is_not_ready_while_etcd_is_running(runner: TalosRunner) -> None:
     runner.cp1.start_etcd()
 
     with raises_exactly(MemberTimeout, "etcd is Running"):
-        runner.execute(talos_steps.await_ready, AWAIT_READY)
+        runner.execute(wiping.await_ready, AWAIT_READY)
 
 
 def test_node_is_not_ready_if_etcd_failed_and_left_data(runner: TalosRunner) -> None:
@@ -210,7 +210,7 @@ def test_node_is_not_ready_if_etcd_failed_and_left_data(runner: TalosRunner) -> 
     runner.cp1.stop_etcd("Failed", "crashed")
 
     with raises_exactly(MemberTimeout, "/var/lib/etcd is not empty"):
-        runner.execute(talos_steps.await_ready, AWAIT_READY)
+        runner.execute(wiping.await_ready, AWAIT_READY)
 
 
 def test_node_is_not_ready_while_it_is_resetting(runner: TalosRunner) -> None:
@@ -218,16 +218,16 @@ def test_node_is_not_ready_while_it_is_resetting(runner: TalosRunner) -> None:
     runner.cp1.publish(talos.MACHINE_STATUS, "machine", {"stage": "resetting"})
 
     with raises_exactly(MemberTimeout, "the node is in stage resetting"):
-        runner.execute(talos_steps.await_ready, AWAIT_READY)
+        runner.execute(wiping.await_ready, AWAIT_READY)
 
 
-def test_node_is_not_ready_until_its_clock_is_synchronized(runner: TalosRunner) -> None:
-    """Talos would reject the bootstrap."""
+def test_node_is_not_ready_until_its_data_directory_is_mounted(runner: TalosRunner) -> None:
     runner.cp1.lose_data()
-    runner.cp1.publish(talos.TIME_STATUS, "node", {"synced": False})
+    runner.cp1.stop_etcd("Waiting", "Waiting for volumes")
+    runner.cp1.publish(talos.VOLUME_STATUSES, "ETCD", {"type": "partition"})
 
-    with raises_exactly(MemberTimeout, "clock is not synchronized"):
-        runner.execute(talos_steps.await_ready, AWAIT_READY)
+    with raises_exactly(MemberTimeout, "not available yet"):
+        runner.execute(wiping.await_ready, AWAIT_READY)
 
 
 # Bootstrapping
@@ -248,7 +248,7 @@ def bootstrap_step(runner: TalosRunner) -> TalosBootstrap:
 
 
 def test_bootstrap_restores_an_empty_node(runner: TalosRunner, bootstrap_step: TalosBootstrap) -> None:
-    facts = runner.execute(talos_steps.bootstrap, bootstrap_step)
+    facts = runner.execute(bootstrap.bootstrap, bootstrap_step)
 
     assert facts["member_id"] == "5d8c4fc53e3a81c7"
     assert facts["uploads"] == 1
@@ -261,7 +261,7 @@ def test_bootstrap_skips_a_node_that_an_earlier_run_restored(
 ) -> None:
     runner.cp1.start_etcd()
 
-    facts = runner.execute(talos_steps.bootstrap, bootstrap_step)
+    facts = runner.execute(bootstrap.bootstrap, bootstrap_step)
 
     assert facts["uploads"] == 0
     assert facts["wiped_again"] == 0
@@ -272,7 +272,7 @@ def test_bootstrap_waits_until_talos_is_ready(runner: TalosRunner, bootstrap_ste
     reject_calls(runner.cp1, call, reason="not-ready")
     runner.call_later(10, runner.cp1.failures.clear)
 
-    facts = runner.execute(talos_steps.bootstrap, bootstrap_step)
+    facts = runner.execute(bootstrap.bootstrap, bootstrap_step)
 
     assert facts["uploads"] == 1
     assert runner.elapsed_seconds == 10
@@ -281,11 +281,20 @@ def test_bootstrap_waits_until_talos_is_ready(runner: TalosRunner, bootstrap_ste
 def test_bootstrap_fails_if_talos_never_becomes_ready(runner: TalosRunner, bootstrap_step: TalosBootstrap) -> None:
     reject_calls(runner.cp1, "Bootstrap", reason="not-ready")
 
-    with raises_exactly(EtcdError) as raised:
-        runner.execute(talos_steps.bootstrap, bootstrap_step)
+    with raises_exactly(NodeFault, "Bootstrap request failed"):
+        runner.execute(bootstrap.bootstrap, bootstrap_step)
 
-    assert raised.value.context["reason"] == "not-ready"
-    assert runner.elapsed_seconds == 120
+    assert runner.elapsed_seconds == 60
+    assert runner.cp1.calls.count("EtcdRecover") == 1
+
+
+def test_bootstrap_waits_for_the_clock_because_talos_says_so(runner: TalosRunner, bootstrap_step: TalosBootstrap) -> None:
+    runner.cp1.publish(talos.TIME_STATUS, "node", {"synced": False})
+    runner.call_later(10, lambda: runner.cp1.publish(talos.TIME_STATUS, "node", {"synced": True}))
+
+    runner.execute(bootstrap.bootstrap, bootstrap_step)
+
+    assert runner.cp1.calls.count("Bootstrap") == 3
 
 
 @pytest.mark.parametrize("call", ["EtcdRecover", "Bootstrap"])
@@ -295,7 +304,7 @@ def test_bootstrap_uploads_again_after_a_lost_connection(
     runner.cp1.fail(call, MemberUnreachable("no route"))
     runner.call_later(10, runner.cp1.failures.clear)
 
-    facts = runner.execute(talos_steps.bootstrap, bootstrap_step)
+    facts = runner.execute(bootstrap.bootstrap, bootstrap_step)
 
     assert facts["uploads"] == 3
 
@@ -304,7 +313,7 @@ def test_bootstrap_fails_if_every_upload_fails(runner: TalosRunner, bootstrap_st
     runner.cp1.fail("EtcdRecover", MemberUnreachable("no route"))
 
     with raises_exactly(MemberUnreachable):
-        runner.execute(talos_steps.bootstrap, bootstrap_step)
+        runner.execute(bootstrap.bootstrap, bootstrap_step)
 
     assert runner.elapsed_seconds == 15
 
@@ -315,7 +324,7 @@ def test_bootstrap_retries_until_the_data_directory_is_empty(
     reject_calls(runner.cp1, "Bootstrap", reason="already-exists")
     runner.call_later(10, runner.cp1.failures.clear)
 
-    facts = runner.execute(talos_steps.bootstrap, bootstrap_step)
+    facts = runner.execute(bootstrap.bootstrap, bootstrap_step)
 
     assert facts["uploads"] == 3
 
@@ -323,7 +332,7 @@ def test_bootstrap_retries_until_the_data_directory_is_empty(
 def test_bootstrap_uploads_again_after_a_reboot(runner: TalosRunner, bootstrap_step: TalosBootstrap) -> None:
     runner.cp1.reboots_before_restoring = 1
 
-    facts = runner.execute(talos_steps.bootstrap, bootstrap_step)
+    facts = runner.execute(bootstrap.bootstrap, bootstrap_step)
 
     assert facts["uploads"] == 2
 
@@ -332,14 +341,14 @@ def test_bootstrap_fails_if_the_node_keeps_rebooting(runner: TalosRunner, bootst
     runner.cp1.reboots_before_restoring = 4
 
     with raises_exactly(NodeFault, "etcd is still not running after"):
-        runner.execute(talos_steps.bootstrap, bootstrap_step)
+        runner.execute(bootstrap.bootstrap, bootstrap_step)
 
 
 def test_bootstrap_reports_the_restore_error_from_talos(runner: TalosRunner, bootstrap_step: TalosBootstrap) -> None:
     runner.cp1.restore_fails_with = "no space"
 
     with raises_exactly(NodeFault, "no space") as raised:
-        runner.execute(talos_steps.bootstrap, bootstrap_step)
+        runner.execute(bootstrap.bootstrap, bootstrap_step)
 
     assert raised.value.context["service_state"] == "Failed"
 
@@ -348,7 +357,7 @@ def test_bootstrap_wipes_the_leftovers_of_a_failed_restore(runner: TalosRunner, 
     runner.cp1.start_etcd()
     runner.cp1.stop_etcd("Failed", "error recovering from the snapshot")
 
-    facts = runner.execute(talos_steps.bootstrap, bootstrap_step)
+    facts = runner.execute(bootstrap.bootstrap, bootstrap_step)
 
     assert facts["uploads"] == 1
     assert facts["wiped_again"] == 1
@@ -359,8 +368,8 @@ def test_bootstrap_cannot_wipe_leftovers_in_a_container(runner: TalosRunner, boo
     runner.cp1.stop_etcd("Failed", "error recovering from the snapshot")
     runner.cp1.mode = "container"
 
-    with raises_exactly(NodeFault, "leftover data") as raised:
-        runner.execute(talos_steps.bootstrap, bootstrap_step)
+    with raises_exactly(NodeFault, "after a failed restore") as raised:
+        runner.execute(bootstrap.bootstrap, bootstrap_step)
 
     assert REPLACE_CONTAINER in raised.value.next_step
 
@@ -369,14 +378,14 @@ def test_bootstrap_fails_if_another_node_has_data(runner: TalosRunner, bootstrap
     runner.cp3.start_etcd()
 
     with raises_exactly(NodeFault, "this node still has etcd data"):
-        runner.execute(talos_steps.bootstrap, bootstrap_step)
+        runner.execute(bootstrap.bootstrap, bootstrap_step)
 
 
 def test_bootstrap_rejects_an_unexpected_member_id(runner: TalosRunner, bootstrap_step: TalosBootstrap) -> None:
     runner.cp1.status = replace(runner.cp1.status, member_id=7)
 
     with raises_exactly(VerificationFailed, "is running member 7"):
-        runner.execute(talos_steps.bootstrap, bootstrap_step)
+        runner.execute(bootstrap.bootstrap, bootstrap_step)
 
 
 # Waiting for a learner to be promoted
@@ -432,6 +441,16 @@ def test_waits_for_a_slow_promotion(runner: TalosRunner) -> None:
     assert runner.elapsed_seconds == 180
     assert facts["listed"] == "talos-1 a0, talos-2 a1, talos-3 a2"
     assert facts["members"] == facts["listed"]
+
+
+def test_waits_longer_than_ten_minutes_if_talos_keeps_trying_to_promote(runner: TalosRunner) -> None:
+    runner.cp2.publish(talos.ETCD_MEMBERSHIP, "etcd", {"phase": "learner"})
+    runner.set_learner(runner.cp2, is_learner=True)
+    runner.call_later(1200, lambda: runner.set_learner(runner.cp2, is_learner=False))
+
+    wait_for_cp2(runner)
+
+    assert runner.elapsed_seconds == 1200
 
 
 def test_does_not_wait_for_the_talos_health_check_after_a_promotion(runner: TalosRunner) -> None:
@@ -490,13 +509,13 @@ def test_reports_a_stuck_learner_after_talos_gives_up(runner: TalosRunner) -> No
     assert runner.elapsed_seconds == 660
 
 
-def test_hint_for_a_stuck_learner_wipes_the_etcd_partition_too(runner: TalosRunner) -> None:
+def test_hint_for_a_stuck_learner_wipes_only_the_etcd_partition(runner: TalosRunner) -> None:
     runner.set_learner(runner.cp2, is_learner=True)
     runner.cp2.publish(talos.VOLUME_STATUSES, "ETCD", {"type": "partition"})
 
     error = wait_expecting_stuck_learner(runner)
 
-    assert f"-n {CP2_ADDRESS} reset --graceful=false --reboot --system-labels-to-wipe=EPHEMERAL,ETCD" in error.next_step
+    assert f"-n {CP2_ADDRESS} reset --graceful=false --reboot --system-labels-to-wipe=ETCD" in error.next_step
 
 
 def test_hint_for_a_stuck_learner_in_a_container_replaces_the_container(runner: TalosRunner) -> None:

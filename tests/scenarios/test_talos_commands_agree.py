@@ -130,8 +130,8 @@ def test_commands_agree_about_a_damaged_cluster() -> None:
     assert is_time_synced(third_talos.time_status.value) is False
 
     # Wiping it would erase two partitions.
-    assert results.node(NODE_3).wipe_labels == ("EPHEMERAL", "ETCD")
-    assert third_talos.wipe_labels == ("EPHEMERAL", "ETCD")
+    assert results.node(NODE_3).wipe_labels == ("ETCD",)
+    assert third_talos.wipe_labels == ("ETCD",)
 
     # The second member would remove the other members when it restarts.
     assert results.doctor_findings["etcd.forces_new_cluster"] == NODE_2

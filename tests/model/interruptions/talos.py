@@ -69,7 +69,8 @@ class TalosSite(Site):
         with self.world.lock:
             super().pass_time(seconds)
             for machine in self.configured:
-                is_waiting = machine.data is None and not (machine.is_off or self.fleet.open(machine.host).is_blank)
+                node = self.fleet.open(machine.host)
+                is_waiting = machine.data is None and not (machine.is_off or node.is_blank or node.has_left)
                 if is_waiting and self.world.serving:
                     self.world.join(machine, self.world.serving[0])
 
@@ -109,6 +110,7 @@ class _Node(FakeTalosNode):
         self._machine = machine
         self._loaded: object = None
         self._written: Data | None = None
+        self.has_left = False
 
     def _start_call(self, call: str, *, is_sensitive: bool = False) -> None:
         self.load()
@@ -140,7 +142,7 @@ class _Node(FakeTalosNode):
     def _load_service(self, leader: Machine | None) -> None:
         machine = self._machine
         if machine.data is None:
-            self.stop_etcd("Preparing", "Running pre state")
+            self.stop_etcd(*(("Finished", "Service finished") if self.has_left else ("Preparing", "Running pre state")))
             return
         if not machine.is_running:
             self.stop_etcd("Failed", "etcd exited")
@@ -190,8 +192,22 @@ class _Node(FakeTalosNode):
         self._world.record(harm, call, self._machine, has_effect=has_effect)
         self._machine.data = data
         self._machine.is_running = True
+        self.has_left = False
         self._world.settle()
         self._loaded = None
+
+    def leave_cluster(self, *, deadline: float) -> None:
+        with self._world.lock:
+            self.etcd_members(local=True, deadline=deadline)  # Fails without quorum.
+            super().leave_cluster(deadline=deadline)
+            machine = self._machine
+            self._world.record(Harm.DESTROY, "leave", machine)
+            remaining = tuple(member for member in machine.data.log.members if member.id != machine.data.member_id)
+            self._world.set_members(machine.data.log, remaining)
+            machine.data = None
+            self.has_left = True
+            self._world.settle()
+            self._loaded = None
 
     def remove_member(self, member_id: int, *, deadline: float) -> None:
         with self._world.lock:

@@ -55,6 +55,8 @@ _MAX_MESSAGE_LENGTH = 300
 _MAX_KUBECONFIG_BYTES = 1 << 20
 _MAX_LOG_BYTES = 2 << 20  # twice the node's log buffer (runtime/logging/circular.go), so no new line is lost
 _EMPTY_REQUEST = common_pb2.Nothing()
+_ACCEPT_REDACTION = {"x-talos-dev-redact": "accept"}
+"""Lets os:reader read the resources that Talos 1.15 made sensitive, such as StaticPods (machinery/redactable/mode.go)."""
 
 
 def parse_clock_reading(log: str, nonce: str, *, sent_at: float, received_at: float) -> ClockReading | None:
@@ -179,7 +181,7 @@ class GrpclibTalosNode:
 
     def mounts(self, *, deadline: float) -> tuple[MountUsage, ...]:
         rows = self._call_machine("Mounts", _EMPTY_REQUEST, deadline).stats
-        return tuple(MountUsage(row.mounted_on, row.size, row.available) for row in rows)
+        return tuple(MountUsage(row.mounted_on, row.size, row.available, row.filesystem) for row in rows)
 
     def logs(self, service: str, *, lines: int, deadline: float) -> str:
         request = machine_pb2.LogsRequest(namespace="system", id=service, tail_lines=lines)
@@ -342,7 +344,15 @@ class GrpclibTalosNode:
 
     def _call_state(self, method: str, kind: ResourceKind, request: Any, deadline: float) -> Any:
         call = f"{method} {kind.type}"
-        return self._call(state_grpc.StateStub, method, request, deadline, call=call, is_sensitive=kind.is_sensitive)
+        return self._call(
+            state_grpc.StateStub,
+            method,
+            request,
+            deadline,
+            call=call,
+            is_sensitive=kind.is_sensitive,
+            extra_metadata=None if kind.is_sensitive else _ACCEPT_REDACTION,  # A backup must have the real secrets.
+        )
 
     def _call_machine(self, call: str, request: Any, deadline: float) -> Any:
         return self._unwrap_response(call, self._call(machine_grpc.MachineServiceStub, call, request, deadline))

@@ -82,6 +82,7 @@ from etcd_dr.hints import ShellCommand, format_flags, hint
 from etcd_dr.workflows.journal.status import read_recoveries, read_recovery
 from etcd_dr.workflows.journal.store import require_plan
 from etcd_dr.workflows.recovery.applications.check import check_workloads, has_workloads
+from etcd_dr.workflows.recovery.checks.consent import obtain_consents
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
 from etcd_dr.workflows.recovery.drafting import plan_for_later
 from etcd_dr.workflows.recovery.execution.foreign_data import describe_foreign_data, find_nodes_with_foreign_data
@@ -357,6 +358,20 @@ def _open_unfinished(
     )
 
 
+def _with_consents(
+    session: RecoverySession, position: RecoveryPosition, ports: RecoveryPorts, prompter: Prompter
+) -> RecoveryPorts:
+    if position.progress.state is not RecoveryState.IN_PROGRESS:
+        return ports
+    risks = session.platform_checks.find_risks(position, lambda: ports)
+    ask = partial(prompter.ask_to_accept, complete_commands=session.complete_commands)
+    try:
+        return replace(ports, consents=obtain_consents(risks, position, ask=ask, warn=session.warn))
+    except Cancelled:
+        resume = hint("To continue, run:", ShellCommand(f"etcd-dr recover resume {position.plan.recovery_id}"))
+        raise Cancelled("the recovery was not resumed, and is still unfinished", next_step=resume) from None
+
+
 @click.command("recover resume", cls=Command)
 @_recovery_id_argument
 @yes_option
@@ -418,7 +433,9 @@ def resume(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
         ports = with_recipients.ports(trust_unsigned=options.trust_unsigned, confirm_manual_step=confirm_manual_step)
         if invocation.stdin.isatty():
             if not options.yes and invocation.output is OutputFormat.TABLE:
-                _confirm_resume(invocation, RecoveryPosition(recovery_plan, prior_progress))
+                position = RecoveryPosition(recovery_plan, prior_progress)
+                _confirm_resume(invocation, position)
+                ports = _with_consents(session, position, ports, prompter)
             ports = platform_cli(recovery_plan.platform).confirm_changed_identities(
                 prompter, recovery_plan, ports, done=prior_progress.done
             )

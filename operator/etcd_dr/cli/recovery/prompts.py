@@ -13,6 +13,7 @@ from typing import TextIO, TypeVar
 from etcd_dr.cli.output import Screen, draw, hint_block
 from etcd_dr.cli.process import STOP_WORDS, read_user_input
 from etcd_dr.cli.recovery.result_pages import instruction_part
+from etcd_dr.domain.recovery.checks.risks import Risk
 from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import Cancelled, UsageError
@@ -86,6 +87,11 @@ class Prompter:
             self.screen.line(
                 f"The input does not match. Nothing was changed. Type '{expected}' to continue, or q to quit."
             )
+
+    def ask_to_accept(self, risk: Risk, *, complete_commands: Callable[[str], str]) -> bool:
+        text = complete_commands(hint(f"{risk.summary}.", risk.details))
+        draw(self.screen, "", hint_block(text, label="Confirmation required: "))
+        return self.choose(risk.question, ("yes", "no"), default="no") == "yes"
 
     def confirm_manual_step(self, step: ManualStep) -> bool:
         draw(self.screen, "", (f"Manual step required{f' on {step.node}' if step.node else ''}:", "strong"))

@@ -42,6 +42,7 @@ from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, UserDeclaration
 from etcd_dr.domain.recovery.candidate import ROUTINE_REASONS, Ambiguity, Candidate, RestoreAlternative
 from etcd_dr.domain.recovery.checks.blockers import ignorable_checks
+from etcd_dr.domain.recovery.checks.risks import Risk
 from etcd_dr.domain.recovery.checks.version_advice import MATCH_VERSION_FLAG, describe_difference, describe_rollback
 from etcd_dr.domain.recovery.checks.version_comparison import VersionComparison
 from etcd_dr.domain.recovery.plan import Plan
@@ -220,6 +221,9 @@ class TerminalDialog:
 
     def ask_to_discard_v2_keys(self) -> bool:
         return self._prompter.choose("Discard the keys of the v2 API?", ("yes", "no"), default="no") == "yes"
+
+    def ask_to_accept(self, risk: Risk) -> bool:
+        return self._prompter.ask_to_accept(risk, complete_commands=self._session.complete_commands)
 
     def confirm_flags(self, candidate: Candidate) -> None:
         reasons = [reason for reason in candidate.because if reason not in self._shown]

@@ -37,14 +37,16 @@ def find_disk_shortages(talos: TalosReport, *, source_bytes: int, is_wiped: bool
     """
     upload = uploaded_size_bytes(source_bytes)
     restored = restored_size_bytes(source_bytes)
-    requirements = [(talos.mount("/var"), upload + restored, _IMAGE_BYTES)]
-    if talos.has_etcd_volume:
-        requirements = [(talos.mount("/var"), upload, _IMAGE_BYTES), (talos.mount(DATA_DIRECTORY), restored, 0)]
+    requirements = {"/var": upload, DATA_DIRECTORY: restored} if talos.has_etcd_volume else {"/var": upload + restored}
+    wiped_mount = DATA_DIRECTORY if talos.has_etcd_volume else "/var"
+    image_bytes = 0 if talos.has_etcd_volume else _IMAGE_BYTES
     result = []
-    for mount, needed, image_bytes in requirements:
-        if mount is not None:
-            # A wipe never reduces the free space, even if the partition is smaller than the image estimate.
-            free = max(mount.available_bytes, mount.size_bytes - image_bytes if is_wiped else 0)
+    for mount_point, needed in requirements.items():
+        if (mount := talos.mount(mount_point)) is not None:
+            free = mount.available_bytes
+            if is_wiped and mount_point == wiped_mount:
+                # A wipe never reduces the free space, even if the partition is smaller than the image estimate.
+                free = max(free, mount.size_bytes - image_bytes)
             if free < needed:
                 result.append(DiskShortage(mount.mounted_on, free, needed))
     return result

@@ -70,6 +70,7 @@ from etcd_dr.domain.recovery.planning.start_and_repair import (
 from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.talos import new_machines as talos_machines
+from etcd_dr.domain.talos import wipes
 from etcd_dr.domain.talos.disk_space import DiskShortage, find_disk_shortages, required_free_bytes
 from etcd_dr.domain.talos.node_state import DATA_DIRECTORY, EPHEMERAL, TalosReport
 from etcd_dr.domain.talos.reports import maintenance_machine, talos_report
@@ -80,9 +81,9 @@ from etcd_dr.domain.talos.steps import (
     TalosBootstrap,
     TalosCheckConfig,
     TalosCopyData,
+    TalosLeave,
     TalosPreflight,
     TalosReboot,
-    TalosWipe,
 )
 from etcd_dr.errors import NothingPossible
 from etcd_dr.hints import ShellCommand, combine_problems, hint
@@ -126,13 +127,15 @@ def existing_cluster_candidates(assessment: Assessment, options: PlanOptions) ->
 
 
 def _members_to_reboot(assessment: Assessment) -> list[MemberAssessment]:
-    return [m for m in assessment.members if m.verdict is MemberVerdict.DOWN and m.node]
+    stopped = [m for m in assessment.members if m.verdict is MemberVerdict.DOWN and m.node]
+    return [m for m in stopped if not (m.is_cut_off and assessment.has_quorum)]
 
 
 def start_candidate(assessment: Assessment) -> Candidate:
     members = _members_to_reboot(assessment)
     available = [m for m in assessment.voters if m.verdict.is_reachable or m in members]
-    regains_quorum = bool(assessment.voters) and len(available) >= quorum_size(len(assessment.voters))
+    has_majority = bool(assessment.voters) and len(available) >= quorum_size(len(assessment.voters))
+    regains_quorum = has_majority and assessment.quorum is not QuorumStatus.LOST_FOR_GOOD
     obstacle = assessment.split_brain_problem or _force_new_cluster_obstacle(members)
     summary = "reboot the nodes of the stopped members"
     if members:
@@ -187,17 +190,14 @@ def _repair_candidates(assessment: Assessment) -> Iterator[Candidate]:
 def _replacement_candidates(assessment: Assessment, options: PlanOptions) -> Iterator[Candidate]:
     """Yield a recovery candidate for each member that can be replaced.
 
-    Learners are always included, because Talos stops trying to promote a learner after ten minutes and has no API call
-    to promote it later.
+    Learners are included if Talos stops trying to promote them after ten minutes, because no API call promotes them later.
     """
-    members = tuple(
-        replace(m, cause=Cause.LEARNER_STUCK) if m.verdict is MemberVerdict.LEARNER and not m.cause else m
-        for m in assessment.members
-    )
+    members = tuple(replace(m, cause=Cause.LEARNER_STUCK) if _may_be_stuck(m) else m for m in assessment.members)
     cluster_obstacle = assessment.split_brain_problem or combine_problems(_machine_type_obstacles(assessment))
     for candidate in replacement_candidates(replace(assessment, members=members), RestoreRates(), options):
         wiped = [m for m in members if m.name == candidate.target and m.has_data]
-        effect = "".join(f"{_describe_wipe(m)}. " for m in wiped) + "Talos then adds the node as a learner"
+        erasures = (wipes.describe_erasure(m, leaves=wipes.should_leave(m, assessment)) for m in wiped)
+        effect = ". ".join((*erasures, "Talos then adds the node as a learner"))
         if any(m.name == candidate.target and _has_stopped_joining(m) for m in members):
             effect = f"{_REBOOT_TO_JOIN}. {effect}"
         terms = Preconditions(candidate.obstacle) + Preconditions(cluster_obstacle) + _check_can_wipe(wiped)
@@ -214,6 +214,12 @@ def _replacement_candidates(assessment: Assessment, options: PlanOptions) -> Ite
                 "effects": effects,
             }
         )
+
+
+def _may_be_stuck(member: MemberAssessment) -> bool:
+    talos = talos_report(member.report)
+    is_retried = talos is not None and talos.retries_promotion
+    return member.verdict is MemberVerdict.LEARNER and not member.cause and not is_retried
 
 
 def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorChoice:
@@ -244,7 +250,7 @@ def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorCho
 def check_new_cluster_preconditions(assessment: Assessment, planned: NewMembers, source_bytes: int) -> Preconditions:
     if obstacle := talos_machines.find_obstacle(assessment):
         return Preconditions(obstacle)
-    containers = _check_can_wipe(_members_to_wipe(assessment, planned))
+    containers = _check_can_wipe(wipes.members_to_wipe(assessment, planned))
     obstacles = [
         assessment.split_brain_problem,
         *_machine_type_obstacles(assessment),
@@ -254,12 +260,6 @@ def check_new_cluster_preconditions(assessment: Assessment, planned: NewMembers,
     if planned.members and not containers.obstacle:
         obstacles.append(choose_bootstrap_member(assessment, planned, source_bytes)[1])
     return Preconditions(combine_problems(obstacles)) + containers
-
-
-def _members_to_wipe(assessment: Assessment, planned: NewMembers) -> list[MemberAssessment]:
-    """Return the members with data, and those that could still join the old cluster before it is wiped."""
-    can_join = assessment.quorum in (QuorumStatus.HELD, QuorumStatus.MAY_RETURN)
-    return [member for member in assessment.members if member.node in planned.nodes and (member.has_data or can_join)]
 
 
 def _local_bytes_needed(source_bytes: int, copied: Sequence[MemberAssessment]) -> int:
@@ -313,20 +313,21 @@ def member_on_node(assessment: Assessment, node: str) -> MemberAssessment:
 
 def new_cluster_effects(assessment: Assessment, planned: NewMembers) -> tuple[NodeEffect, ...]:
     effects = []
+    leaving = wipes.leaving_members(assessment, planned)
     for new_member in planned.members:
         member = member_on_node(assessment, new_member.node)
+        erasure = wipes.describe_erasure(member, leaves=member in leaving)
         effect = "start etcd with the recovered data (no wipe is needed, because the node has no etcd data)"
         if _has_stopped_joining(member):
             effect += f". Unless the cluster is bootstrapped on it, {_REBOOT_TO_JOIN}"
         if member.has_data:
             effect = (
-                f"copy the etcd data to this machine, then {_describe_wipe(member)}. The member then starts with the "
-                "recovered data"
+                f"copy the etcd data to this machine, then {erasure}. The member then starts with the recovered data"
             )
         if setup := talos_machines.describe_setup(assessment, member.node):
             effect = f"{setup}. Its member then starts with the recovered data"
-        if not member.has_data and member in _members_to_wipe(assessment, planned):
-            effect += f". If the node joins the old cluster first, {_describe_wipe(member)}"
+        if not member.has_data and member in wipes.members_to_wipe(assessment, planned):
+            effect += f". If the node joins the old cluster first, {erasure}"
         effects.append(NodeEffect(node=new_member.node, effect=effect))
     return tuple(effects)
 
@@ -334,12 +335,6 @@ def new_cluster_effects(assessment: Assessment, planned: NewMembers) -> tuple[No
 def _has_stopped_joining(member: MemberAssessment) -> bool:
     talos = talos_report(member.report)
     return talos is not None and talos.has_stopped_joining
-
-
-def _describe_wipe(member: MemberAssessment) -> str:
-    labels = _wipe_labels(member)
-    partitions = f"{' and '.join(labels)} partitions" if len(labels) > 1 else f"{labels[0]} partition"
-    return f"wipe the {partitions}. This permanently deletes the node's pods, images and local volumes"
 
 
 def plan_new_cluster(plan: StepList, new_cluster: NewClusterSpec) -> None:
@@ -368,9 +363,7 @@ def plan_new_cluster(plan: StepList, new_cluster: NewClusterSpec) -> None:
     add_safety_snapshot(plan, new_cluster)
     plan.add_on_nodes(TalosCopyData, [member.node for member in with_data])
 
-    plan.start_phase()
-    for member in _members_to_wipe(assessment, new_cluster.membership):
-        plan.add(TalosWipe, node=member.node, labels=_wipe_labels(member))
+    wipes.add_new_cluster_wipes(plan, new_cluster)
     plan.add(TalosAwaitReady, nodes=nodes, deadline_seconds=_READY_TIMEOUT_SECONDS)
 
     others = [node for node in nodes if node != target.node]
@@ -378,7 +371,7 @@ def plan_new_cluster(plan: StepList, new_cluster: NewClusterSpec) -> None:
         TalosBootstrap,
         node=target.node,
         member=target.name,
-        labels=_wipe_labels(member_on_node(assessment, target.node)),
+        labels=wipes.wipe_labels(member_on_node(assessment, target.node)),
         others=others,
         deadline_seconds=_RESTORE_TIMEOUT_SECONDS + _RESTORE_SECONDS_PER_GIB * source_bytes / _GIB,
     )
@@ -432,9 +425,13 @@ def _plan_replacement(plan: StepList, members: Sequence[MemberAssessment]) -> No
     for member in members:
         if member.is_new_machine:
             continue
+        leaves = wipes.should_leave(member, assessment)
+        if leaves:
+            plan.add_on_nodes(TalosLeave, [member.node])
         plan.remove_member(member, through=others)
         if member.has_data:
-            plan.add_on_nodes(TalosWipe, [member.node], labels=_wipe_labels(member))
+            plan.start_phase()
+            wipes.add_wipe(plan, member, leaves=leaves)
         may_be_absent = assessment.absent_ids((*others, member))
         _await_members(plan, [member.node], via=others[0].node, may_be_absent=may_be_absent)
     if new_nodes:  # The machines install Talos in parallel, and Talos makes them join one at a time.
@@ -577,10 +574,7 @@ def _describe_shortages(talos: TalosReport, shortages: Iterable[DiskShortage]) -
     )
 
 
-def _wipe_labels(member: MemberAssessment) -> tuple[str, ...]:
-    talos = talos_report(member.report)
-    return talos.wipe_labels if talos is not None else (EPHEMERAL,)
-
-
 def fallback_wipe_labels(assessment: Assessment) -> tuple[str, ...]:
-    return max((_wipe_labels(member) for member in assessment.members), key=len, default=(EPHEMERAL,))
+    """Return the labels for a node that cannot be inspected, which probably has the layout of the others."""
+    reports = filter(None, (talos_report(member.report) for member in assessment.members))
+    return next((talos.wipe_labels for talos in reports), (EPHEMERAL,))

@@ -18,22 +18,28 @@ from typing import Any
 
 from etcd_dr.domain.cluster import DEFAULT_QUOTA_BYTES, Alarm, Member, MemberStatus
 from etcd_dr.domain.members.observation import NOT_PROBED, ClockReading, ProbeResult
+from etcd_dr.domain.nodes.bundled_etcd import TALOS_RELEASES
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.domain.text import join_host_port
 
 DATA_DIRECTORY = "/var/lib/etcd"
 DATABASE_FILE = "/var/lib/etcd/member/snap/db"
+LEARNER_MARKER = ".talos-learner"
+"""A file in the data directory of a learner since Talos 1.15. It does not count as data (internal/pkg/etcd/datadir.go)."""
 BOOT_ID_FILE = "/proc/sys/kernel/random/boot_id"
 API_PORT = 50000
 EPHEMERAL = "EPHEMERAL"
 ETCD_VOLUME = "ETCD"
+ETCD_SETTINGS = "cluster.etcd or EtcdMemberConfig"
+"""The location of etcd's settings, for messages. A machine configuration can have only one of the two."""
 RECOVERABLE_STATES = ("Preparing", "Failed", "Finished")
 """The states of the etcd service that allow a restore into an empty data directory.
 
 `Preparing` means that etcd has not started, `Failed` means that it found no cluster within 30 minutes, and `Finished`
 means that it never joined a cluster (Talos: internal/app/machined, etcd service).
 """
-SETTLED_STAGES = ("booting", "running")
+NEWEST_KNOWN_MINOR = max(TALOS_RELEASES)
+_STAGES_BEFORE_REBOOT = ("maintenance", "installing", "upgrading", "resetting", "rebooting", "shutting down")
 _STABLE_AFTER = timedelta(minutes=10)
 _TAG = re.compile(r"v?(\d{1,4})\.(\d{1,4})(?:\.(\d{1,4}))?", re.ASCII)
 
@@ -100,6 +106,11 @@ class TalosVersion:
     @property
     def major_minor(self) -> tuple[int, int] | None:
         return self.numbers[:2] if self.numbers is not None else None
+
+    @property
+    def is_known(self) -> bool:
+        """Whether the recovery has been checked against the source of this minor release, or of a later one."""
+        return self.major_minor is not None and self.major_minor <= (1, NEWEST_KNOWN_MINOR)
 
     @property
     def is_container(self) -> bool:
@@ -174,6 +185,7 @@ class MountUsage:
     mounted_on: str
     size_bytes: int
     available_bytes: int
+    device: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -221,11 +233,13 @@ class PeerSources:
         endpoint: The addresses to which the node has resolved the Kubernetes endpoint.
         discovered_nodes: The number of nodes that it has discovered, including itself.
         own: The node's current addresses, which may include a virtual IP.
+        static: The addresses in its StaticEndpointsConfig.
     """
 
     endpoint: frozenset[str] = frozenset()
     discovered_nodes: int = 0
     own: frozenset[str] = frozenset()
+    static: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -240,7 +254,8 @@ class TalosReport:
     - `membership` is the EtcdMembershipStatus, which exists since Talos 1.15. Such a node lists the etcd service only
       after it has been bootstrapped or has joined a cluster (controllers/etcd/service.go).
     - `kubernetes_authority` is the key identifier of the CA that signed the certificate on port 6443.
-    - `peer_sources` is queried only for a recovery.
+    - `peer_sources` and `local_data` are queried only for a recovery. `local_data` has the directories on EPHEMERAL
+      with files that a wipe would erase for good.
     """
 
     address: str
@@ -271,6 +286,7 @@ class TalosReport:
     kubernetes_authority: ProbeResult[str] = NOT_PROBED
     trustd: ProbeResult[bool] = NOT_PROBED
     peer_sources: ProbeResult[PeerSources] = NOT_PROBED
+    local_data: ProbeResult[tuple[str, ...]] = NOT_PROBED
 
     @property
     def host(self) -> str:
@@ -306,9 +322,52 @@ class TalosReport:
         return self.has_data is False and (self.etcd.state in RECOVERABLE_STATES or self.membership_phase == "joining")
 
     @property
+    def is_empty(self) -> bool:
+        """Whether the node certainly has no data. Early in a boot, the directory looks empty because it is not mounted."""
+        is_mounted = self.mount(DATA_DIRECTORY if self.has_etcd_volume else "/var") is not None
+        return self.has_data is False and (is_mounted or self.is_waiting_for_cluster or self.has_stopped_joining)
+
+    @property
+    def can_leave(self) -> bool:
+        """Whether Talos knows the member's ID, which EtcdLeaveCluster needs (etcd.go, and membership.go since 1.15)."""
+        return bool(self.etcd.is_healthy or mapping_or_empty(self.membership.value).get("memberID"))
+
+    @property
+    def retries_promotion(self) -> bool:
+        """Whether Talos tries to promote a learner without a time limit, as it does since 1.15 (membership.go)."""
+        return bool(self.membership_phase)
+
+    @property
+    def will_reboot(self) -> bool:
+        return self.stage in _STAGES_BEFORE_REBOOT
+
+    @property
     def has_stopped_joining(self) -> bool:
         """Whether the node has no data, and needs a reboot to look for a cluster again."""
         return self.has_data is False and (self.etcd.state in ("Failed", "Finished") or self.membership_phase == "left")
+
+    @property
+    def etcd_state(self) -> str:
+        """The state of the etcd service, or the membership phase if no service is listed. Empty if unknown."""
+        return self.etcd.state or self.membership_phase
+
+    @property
+    def lacks_etcd_state(self) -> bool:
+        """Whether the queries have succeeded, but the node has no etcd service, no membership and no responding etcd."""
+        is_queried = self.services.is_known and self.machine_type.is_known and self.membership.failure is None
+        return is_queried and not self.etcd_state and not self.status.is_known
+
+    @property
+    def lacks_etcd_spec(self) -> bool:
+        """Whether Talos has not derived etcd's settings. Since 1.15, it then reports no state (membership_spec.go)."""
+        return self.lacks_etcd_state and not self.etcd_spec.was_attempted
+
+    @property
+    def is_etcd_stopped(self) -> bool:
+        """Whether etcd is known not to run."""
+        if self.etcd.state:
+            return self.etcd.state != "Running"
+        return self.membership_phase in ("preparing", "joining", "left") or self.lacks_etcd_spec
 
     @property
     def etcd_summary(self) -> str:
@@ -384,7 +443,7 @@ def talos_launch(member_name: str, hosts: Sequence[str], *, is_forced: bool = Fa
         data_dir=DATA_DIRECTORY,
         peer_urls=tuple(f"https://{join_host_port(host, 2380)}" for host in hosts),
         client_urls=tuple(f"https://{join_host_port(host, 2379)}" for host in hosts),
-        forces_new_cluster="cluster.etcd.extraArgs" if is_forced else "",
+        forces_new_cluster=f"the extraArgs of {ETCD_SETTINGS}" if is_forced else "",
     )
 
 
@@ -415,7 +474,7 @@ def extra_flags(spec: object) -> tuple[str, ...]:
 
 
 def _extra_argument(spec: object, name: str) -> str:
-    """Return the value of an argument in cluster.etcd.extraArgs, or an empty string if it is not set.
+    """Return the value of an argument in etcd's extraArgs, or an empty string if it is not set.
 
     Since Talos 1.13, an argument can have several values. In that case, the last value is returned.
     """

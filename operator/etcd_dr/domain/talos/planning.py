@@ -25,7 +25,7 @@ from etcd_dr.domain.recovery.planning.situation import RecoverySituation
 from etcd_dr.domain.recovery.planning.source_choice import SurvivorChoice
 from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
-from etcd_dr.domain.talos import methods, new_machines
+from etcd_dr.domain.talos import methods, new_machines, wipes
 from etcd_dr.domain.talos.advice import RESTART_KUBELET, wipe_etcd_command
 from etcd_dr.domain.talos.methods import fallback_wipe_labels
 from etcd_dr.domain.talos.new_machines import follow_up_tasks
@@ -138,8 +138,10 @@ class TalosPlanning(PlanningRules):
                 "node before it can reconnect to the other nodes:",
                 ShellCommand(wipe_etcd_command("NODE", fallback_wipe_labels(assessment))),
             )
-        if wiped := [m.node for m in assessment.members if m.has_data and m.node in membership.nodes]:
-            yield f"Check the pods on {', '.join(wiped)}, because the wipe has deleted their local volumes."
+        leaving = wipes.leaving_members(assessment, membership)
+        wiped = [m for m in assessment.members if m.has_data and m.node in membership.nodes and m not in leaving]
+        if nodes := [member.node for member in wiped if wipes.may_have_local_data(member)]:
+            yield f"Check the pods on {', '.join(nodes)}, because the wipe has deleted their local volumes."
 
     def new_machine_tasks(self, assessment: Assessment, new_machines: Collection[str]) -> Iterable[str]:
         return follow_up_tasks(assessment)

@@ -215,20 +215,30 @@ class TalosApplyConfig(TalosConfigStep):
     kind: Literal["talos-apply-config"] = "talos-apply-config"
     title: str = "apply the machine configuration to {machine} and wait for it to boot"
     why: str = "{source} makes the machine a control-plane node of this cluster"
-    check: str = "the node authenticates with the cluster's CA, and its etcd service has started or waits for a cluster"
+    check: str = "the node authenticates with the cluster's CA, and has booted with its etcd settings"
 
     @property
     def moves(self) -> dict[str, str]:
         return {self.moves_from: self.node} if self.moves_from else {}
 
 
+class TalosLeave(NodeStep):
+    activity = StepActivity(Purpose.INSTALL, "let {nodes} leave the cluster")
+    disruption = Disruption.REPLACE
+    removes_data = True
+    kind: Literal["talos-leave"] = "talos-leave"
+    title: str = "let the member on {node} leave the cluster"
+    why: str = "Talos then deletes only etcd's files, so the node keeps its images and local volumes"
+    check: str = "the data directory is empty. If the member cannot leave, a later step wipes the node"
+
+
 class TalosWipe(NodeStep):
-    """Wipe the partitions in `labels` and wait for the node to reboot.
+    """Wipe the partition with etcd's data, which must be among `labels`, and wait for the node to reboot.
 
     The step never requests a graceful reset and never wipes the entire disk.
     """
 
-    activity = StepActivity(Purpose.INSTALL, "wipe and reboot {nodes}")
+    activity = StepActivity(Purpose.INSTALL, "erase etcd and reboot {nodes}")
     disruption = Disruption.REPLACE
     removes_data = True
     kind: Literal["talos-wipe"] = "talos-wipe"
@@ -250,10 +260,7 @@ class TalosAwaitReady(PlanStep):
         "all data directories must be empty before the bootstrap. Otherwise, a member could join the new cluster "
         "with outdated data"
     )
-    check: str = (
-        "every node has booted, its clock is synchronized, and its data directory is empty. The etcd service is "
-        "waiting for the bootstrap (state Preparing) or has timed out while waiting"
-    )
+    check: str = "every node has booted, and its data directory is empty"
     nodes: tuple[str, ...]
     deadline_seconds: float
 
@@ -307,6 +314,7 @@ TalosStep = (
     | TalosCopyData
     | TalosCheckConfig
     | TalosApplyConfig
+    | TalosLeave
     | TalosWipe
     | TalosAwaitReady
     | TalosBootstrap

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 
-from etcd_dr.domain.objects.body import ObjectField
+from etcd_dr.domain.objects.body import FieldPath, ObjectField
 from etcd_dr.domain.objects.stored import METADATA, NAME, SPEC, StoredObject
 from etcd_dr.domain.workloads.deletions import PendingDeletions
 from etcd_dr.domain.workloads.impact import EffectCode
@@ -62,26 +62,29 @@ def check_volumes(states: ClusterStates, deletions: PendingDeletions) -> RuleRes
             yield Effect(EffectCode.VOLUME_FORGOTTEN, name)
 
 
-def _claim_of(volume: StoredObject) -> ObjectName:
+def claim_of(volume: StoredObject) -> ObjectName:
     return ObjectName("persistentvolumeclaims", volume.body.text(*_CLAIM_NAMESPACE), volume.body.text(*_CLAIM_NAME))
+
+
+def volume_source(volume: StoredObject) -> FieldPath:
+    return (SPEC,) if volume.body.is_json else (SPEC, ObjectField(2, "persistentVolumeSource"))
 
 
 def _describe_disk(volume: StoredObject) -> str:
     """Identify the disk, because a PersistentVolume that was being deleted still vanishes."""
-    source = (SPEC,) if volume.body.is_json else (SPEC, ObjectField(2, "persistentVolumeSource"))
-    handle = volume.body.text(*source, ObjectField(22, "csi"), ObjectField(2, "volumeHandle"))
+    handle = volume.body.text(*volume_source(volume), ObjectField(22, "csi"), ObjectField(2, "volumeHandle"))
     return f"; its volume handle is {handle}" if handle else ""
 
 
 def _later_claim(name: ObjectName, volume: StoredObject, states: ClusterStates) -> ObjectName | None:
     """Return the claim that has used a volume that was available to any claim at the restore point."""
-    if _claim_of(volume).name or not states.has_changed(name) or (newer := states.after(name)) is None:
+    if claim_of(volume).name or not states.has_changed(name) or (newer := states.after(name)) is None:
         return None
-    return _claim_of(newer) if newer.body.text(*_CLAIM_UID) else None
+    return claim_of(newer) if newer.body.text(*_CLAIM_UID) else None
 
 
 def _describe_claim(volume: StoredObject) -> str:
-    claim = _claim_of(volume)
+    claim = claim_of(volume)
     return f"claim {claim.namespace}/{claim.name}" if claim.name else ""
 
 
@@ -117,7 +120,7 @@ def _claim_deletion_cause(
     uid = volume.body.text(*_CLAIM_UID)
     if not uid:
         return ""
-    name = _claim_of(volume)
+    name = claim_of(volume)
     claim = states.before(name)
     if name in states.unreadable:
         return "its claim is unreadable"
@@ -139,7 +142,7 @@ def _later_protection(name: ObjectName, volume: StoredObject, states: ClusterSta
             return "it was set to Retain later"
         if newer.body.text(*_CLAIM_UID) != volume.body.text(*_CLAIM_UID):
             return "its claim changed later"
-    claim = _claim_of(volume)
+    claim = claim_of(volume)
     if states.has_changed(claim) and (before := states.before(claim)) and (after := states.after(claim)):
         return "its claim was detached from an owner later" if set(before.owners) - set(after.owners) else ""
     return ""

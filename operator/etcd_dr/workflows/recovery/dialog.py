@@ -12,6 +12,7 @@ from typing import Protocol
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.recovery.assessment import MemberAssessment, UserDeclaration
 from etcd_dr.domain.recovery.candidate import Ambiguity, Candidate, RestoreAlternative
+from etcd_dr.domain.recovery.checks.risks import Risk
 from etcd_dr.domain.recovery.checks.version_comparison import VersionComparison
 from etcd_dr.domain.recovery.execution.journal import JournalEntry
 from etcd_dr.domain.recovery.plan import Plan
@@ -99,6 +100,8 @@ class RecoveryDialog(PlanningDialog, PlatformDialog, Protocol):
         """Return whether the Nodes that were removed after the restore point should stay deleted."""
 
     def ask_to_discard_v2_keys(self) -> bool: ...
+
+    def ask_to_accept(self, risk: Risk) -> bool: ...
 
     def confirm_flags(self, candidate: Candidate) -> None: ...
 

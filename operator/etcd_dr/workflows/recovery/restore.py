@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from etcd_dr.domain.clients.impact import ClientImpact
-from etcd_dr.domain.findings import Finding
+from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.readiness.kit import skipped_check
-from etcd_dr.domain.recovery.checks.blockers import check_environment
-from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.checks.blockers import check_environment, with_override
+from etcd_dr.domain.recovery.checks.risks import Risk
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, JournalProgress
+from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.v2_plan import needs_v2_consent, v2_consent_error
 from etcd_dr.domain.recovery.planning.workload_plan import deletable_nodes, require_no_destruction, with_deleted_nodes
@@ -18,6 +20,7 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.checks.checked_plan import CheckedSteps, make_checked_plan
+from etcd_dr.workflows.recovery.checks.consent import obtain_consents
 from etcd_dr.workflows.recovery.checks.dry_run_record import record_dry_run
 from etcd_dr.workflows.recovery.dialog import RecoveryDialog, RestoreRequest
 from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome, run_plan
@@ -54,6 +57,9 @@ def restore_cluster(
         plan, checked = make_checked_plan(selection, request, checks, dialog, unless_started)
         if request.is_dry_run and plan is not None and plan.kubernetes_gap:  # A dry run does not show the plan.
             checks.add(skipped_check("API servers", plan.kubernetes_gap))
+        if request.is_dry_run and plan is not None and not checks.failures:
+            severity = Severity.CRITICAL if request.yes else Severity.WARNING
+            checks.add(*(with_override(risk.as_check(severity), plan) for risk in _find_risks(selection.session, plan)))
         if request.is_dry_run or plan is None:
             verified = record_dry_run(selection, checks, checked, dialog)
             snapshots = selection.overview.result.gathered.snapshots
@@ -61,9 +67,10 @@ def restore_cluster(
             return RestoreChecks(checks.findings, verified, snapshots, *consequences)
         dialog.show_consequences(plan)
         dialog.show_warnings(plan, checks.warnings)
+        consents = _accept_risks(selection.session, plan, request, dialog)
         plan = _obtain_consent(session, plan, checked, request, dialog)
         unless_confirmed.pop_all()
-        return _execute(selection.session, plan, checked, request, dialog, on_start=unless_started.pop_all)
+        return _execute(selection.session, plan, checked, request, dialog, consents=consents, on_start=unless_started.pop_all)
 
 
 def _obtain_consent(
@@ -81,6 +88,19 @@ def _obtain_consent(
     return plan
 
 
+def _find_risks(session: RecoverySession, plan: Plan) -> list[Risk]:
+    position = RecoveryPosition(plan, JournalProgress.of(()))
+    return session.platform_checks.find_risks(position, lambda: session.for_plan(plan).ports())
+
+
+def _accept_risks(
+    session: RecoverySession, plan: Plan, request: RestoreRequest, dialog: RecoveryDialog
+) -> frozenset[str]:
+    position = RecoveryPosition(plan, JournalProgress.of(()))
+    ask = dialog.ask_to_accept if request.is_interactive else None
+    return obtain_consents(_find_risks(session, plan), position, ask=ask, warn=session.warn)
+
+
 def _obtain_v2_consent(plan: Plan, request: RestoreRequest, dialog: RecoveryDialog) -> None:
     if needs_v2_consent(plan) and not (request.is_interactive and dialog.ask_to_discard_v2_keys()):
         raise v2_consent_error(plan)
@@ -93,14 +113,15 @@ def run_saved_plan(
     session.require_nodes(plan)
     session.check_encryption(plan)
     CheckResults(raises=True).add(*check_environment(plan))  # Only a new plan can change this result.
+    if not request.yes:
+        dialog.show_plan(plan)
+    consents = _accept_risks(session, plan, request, dialog)
+    _obtain_v2_consent(plan, request, dialog)
     if request.yes:
-        _obtain_v2_consent(plan, request, dialog)
         require_no_destruction(plan)
     else:
-        dialog.show_plan(plan)
-        _obtain_v2_consent(plan, request, dialog)
         dialog.confirm_plan(plan)
-    return _execute(session, plan, CheckedSteps(), request, dialog)
+    return _execute(session, plan, CheckedSteps(), request, dialog, consents=consents)
 
 
 def _execute(
@@ -110,6 +131,7 @@ def _execute(
     request: RestoreRequest,
     dialog: RecoveryDialog,
     *,
+    consents: frozenset[str],
     on_start: Callable[[], object] = lambda: None,
 ) -> RecoveryOutcome:
     """Run a confirmed plan. Its last steps verify etcd and Kubernetes, and take a snapshot."""
@@ -121,9 +143,10 @@ def _execute(
             progress.show(entry)
 
         confirm_manual_step = dialog.confirm_manual_step if request.is_interactive else None
+        ports = session.for_plan(plan).ports(confirm_manual_step=confirm_manual_step, on_wait=progress.note_wait)
         return run_plan(
             plan,
-            session.for_plan(plan).ports(confirm_manual_step=confirm_manual_step, on_wait=progress.note_wait),
+            replace(ports, consents=consents),
             by=session.author,
             read_facts=lambda: session.current_facts(plan),
             on_entry=on_entry,

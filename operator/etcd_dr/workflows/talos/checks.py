@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 
 from etcd_dr.config.target import Target
@@ -11,22 +11,28 @@ from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.readiness.kit import passed_check, skipped_check
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from etcd_dr.domain.recovery.checks.risks import Risk
 from etcd_dr.domain.recovery.checks.version_comparison import RunningVersions, VersionComparison
+from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import API_SERVER, Plan
+from etcd_dr.domain.recovery.steps import Disruption
 from etcd_dr.domain.talos.machine_config import parse_machine_config
 from etcd_dr.domain.talos.reports import maintenance_machine, talos_report
 from etcd_dr.domain.talos.steps import TalosCheckConfig, TalosCompareConfigs, TalosPreflight, config_steps
 from etcd_dr.domain.talos.version_advice import TalosVersionComparison
-from etcd_dr.errors import Cancelled, EtcdDrError
+from etcd_dr.errors import Cancelled, EtcdDrError, EtcdError
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.talos import TalosFleet
+from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.execution.read_only_steps import CheckRun, StepChecks
 from etcd_dr.workflows.recovery.planning.platform import PlatformChecks, PlatformDialog
 from etcd_dr.workflows.recovery.planning.version_survey import VersionSurvey
-from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
+from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution, RecoveryPorts
 from etcd_dr.workflows.recovery.steps.preflight import check_this_machine
 from etcd_dr.workflows.talos.config_check import check_configs, find_config_differences, read_configs
+from etcd_dr.workflows.talos.node_steps import inspect_talos_node
+from etcd_dr.workflows.talos.wiping import find_wipe_risks
 
 _SECRETS_CHECK = "secrets"
 
@@ -87,6 +93,18 @@ class TalosChecks(PlatformChecks):
             TalosCompareConfigs: _compare_configs,
             TalosCheckConfig: _defer_config_validation,
         }
+
+    def find_risks(self, position: RecoveryPosition, open_ports: Callable[[], RecoveryPorts]) -> list[Risk]:
+        plan = position.plan
+        if not any(step.disruption is Disruption.REPLACE for step in position.pending):
+            return []
+        ports = open_ports()
+        has_started = position.progress.started_at is not None
+        with ports.workspaces.acquire(plan.recovery_id) as workspace:
+            recorder = JournalRecorder(plan, ports.journal if has_started else None, ports.context, by="")
+            with suppress(EtcdError):  # A node may be rebooting. The executor waits for it, and checks again.
+                return find_wipe_risks(RecoveryExecution(plan, ports, workspace, recorder), inspect_talos_node)
+        return []
 
 
 def _comparison_step(plan: Plan) -> TalosCompareConfigs | None:

@@ -6,6 +6,7 @@ from collections.abc import Collection
 from typing import ClassVar
 
 from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.checks.risks import Risk
 from etcd_dr.domain.talos.steps import (
     TalosApplyConfig,
     TalosAwaitMembers,
@@ -17,6 +18,7 @@ from etcd_dr.domain.talos.steps import (
     TalosCopyData,
     TalosDefragmentMember,
     TalosDisarmAlarms,
+    TalosLeave,
     TalosPreflight,
     TalosReboot,
     TalosRemoveMember,
@@ -26,6 +28,7 @@ from etcd_dr.domain.talos.steps import (
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.steps.platform import AbortWarnings, PlatformSteps, StepHandler, handler
 from etcd_dr.workflows.talos import (
+    bootstrap,
     config_check,
     data_backup,
     joining,
@@ -34,6 +37,7 @@ from etcd_dr.workflows.talos import (
     node_steps,
     source_data,
     verification,
+    wiping,
 )
 
 
@@ -44,9 +48,10 @@ class TalosSteps(PlatformSteps):
         handler(TalosCopyData, data_backup.copy_data),
         handler(TalosCheckConfig, machine_steps.check_config),
         handler(TalosApplyConfig, machine_steps.apply_config),
-        handler(TalosWipe, node_steps.wipe),
-        handler(TalosAwaitReady, node_steps.await_ready),
-        handler(TalosBootstrap, node_steps.bootstrap),
+        handler(TalosLeave, wiping.leave),
+        handler(TalosWipe, wiping.wipe),
+        handler(TalosAwaitReady, wiping.await_ready),
+        handler(TalosBootstrap, bootstrap.bootstrap),
         handler(TalosAwaitMembers, joining.await_members),
         handler(TalosVerifyCluster, verification.verify_cluster),
         handler(TalosRemoveMember, member_steps.remove_member),
@@ -58,11 +63,15 @@ class TalosSteps(PlatformSteps):
     overrides: ClassVar[tuple[StepHandler, ...]] = (handler(steps.FetchSurvivor, source_data.fetch_survivor),)
     abort_warnings: ClassVar[AbortWarnings] = {
         TalosApplyConfig: "New machines that received a machine configuration keep it, with the cluster's secrets.",
+        TalosLeave: "A node whose member has left the cluster joins it again when you reboot the node.",
         TalosWipe: "Aborting does not restore wiped nodes. This recovery saved copies of their previous data.",
         TalosBootstrap | TalosAwaitMembers: (
             "If a new cluster was bootstrapped, it remains in place. Aborting does not undo changes on Talos nodes."
         ),
     }
+
+    def find_risks(self, execution: RecoveryExecution) -> list[Risk]:
+        return wiping.find_wipe_risks(execution)
 
     def cluster_id(self, execution: RecoveryExecution) -> None:
         """Return None, because Talos does not report etcd's cluster ID."""

@@ -1,7 +1,7 @@
 """Waits for Talos nodes to join, promotes their learners, and reboots the nodes that have stopped trying.
 
-Talos looks for a cluster for 30 minutes after a boot. That time can run out at any point of a recovery, so the reboot
-is not a separate step of the plan.
+Before 1.15, Talos looks for a cluster for 30 minutes after a boot. That time can run out at any point of a recovery, so
+the reboot is not a separate step of the plan.
 """
 
 from __future__ import annotations
@@ -83,9 +83,9 @@ def await_voters(step: TalosAwaitMembers, execution: RecoveryExecution) -> StepF
 class _TalosLearnerPromoter:
     """Detects stuck learners on Talos, and promotes learners if etcd API access is configured.
 
-    Talos retries joining the cluster for 30 minutes and learner promotion for 10 minutes. It does not retry promotion
-    after a reboot (siderolabs/talos#13710), and the Talos API cannot promote a learner. A stuck learner prevents the
-    next node from joining.
+    Before 1.15, Talos retries joining the cluster for 30 minutes and learner promotion for 10 minutes. It does not retry
+    promotion after a reboot (siderolabs/talos#13710), and the Talos API cannot promote a learner. A stuck learner
+    prevents the next node from joining.
 
     Promotion through the etcd API takes about a second, whereas Talos 1.13 and earlier take one to two minutes.
     """
@@ -102,10 +102,14 @@ class _TalosLearnerPromoter:
         now = self._execution.ports.context.clock.monotonic()
         self._learner_since = {member.id: self._learner_since.get(member.id, now) for member in learners}
         for member in learners:
-            if now - self._learner_since[member.id] >= _PROMOTION_TIMEOUT_SECONDS:
+            if now - self._learner_since[member.id] >= _PROMOTION_TIMEOUT_SECONDS and not self._is_retried(member):
                 raise _stuck_learner_error(member, self._step, self._execution)
             if self._endpoint is not None and member.id in running:
                 self._promote(member, self._endpoint)
+
+    def _is_retried(self, learner: Member) -> bool:
+        name = _node_of(learner, self._step) or self._step.via
+        return inspect_talos_node(self._execution, name).retries_promotion
 
     def _promote(self, learner: Member, endpoint: str) -> None:
         execution = self._execution
@@ -118,10 +122,14 @@ class _TalosLearnerPromoter:
                 self._endpoint = None
 
 
+def _node_of(member: Member, step: TalosAwaitMembers) -> str:
+    hosts = {urlsplit(url).hostname for url in member.peer_urls}
+    return next((name for name in step.nodes if name in hosts), "")
+
+
 def _stuck_learner_error(member: Member, step: TalosAwaitMembers, execution: RecoveryExecution) -> NodeFault:
     member_id = format_etcd_id(member.id)
-    hosts = {urlsplit(url).hostname for url in member.peer_urls}
-    node = next((name for name in step.nodes if name in hosts), "")
+    node = _node_of(member, step)
     return NodeFault(
         f"member {member.label} ({member_id}) is still a learner, and Talos stopped trying to promote it after ten "
         "minutes",

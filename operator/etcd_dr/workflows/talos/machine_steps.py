@@ -16,7 +16,7 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.talos.config_comparison import ENDPOINT
 from etcd_dr.domain.talos.methods import bootstrap_obstacle, join_obstacle
 from etcd_dr.domain.talos.new_machines import edit_config_hint
-from etcd_dr.domain.talos.node_state import RECOVERABLE_STATES, SETTLED_STAGES, TalosReport, is_time_synced
+from etcd_dr.domain.talos.node_state import TalosReport, is_time_synced
 from etcd_dr.domain.talos.peers import check_peers
 from etcd_dr.domain.talos.reports import report_from_talos
 from etcd_dr.domain.talos.steps import (
@@ -32,7 +32,7 @@ from etcd_dr.workflows.recovery.steps.execution import ConditionNotMet, Recovery
 from etcd_dr.workflows.talos.access import open_talos_node, talos_access
 from etcd_dr.workflows.talos.config_check import read_configs, read_peers
 from etcd_dr.workflows.talos.config_files import read_planned_config
-from etcd_dr.workflows.talos.node_steps import describe_etcd_service, inspect_talos_node
+from etcd_dr.workflows.talos.node_steps import inspect_talos_node
 
 _DISCOVERY_SECONDS = 120.0
 
@@ -147,10 +147,10 @@ def _require_booted(name: str, execution: RecoveryExecution) -> tuple[str, ...]:
         talos = inspect_talos_node(execution, name)
     except TlsRefused as error:  # The machine still presents its maintenance certificate.
         raise ConditionNotMet(f"{name}: {error.message}") from error
-    if talos.stage not in SETTLED_STAGES:
+    if not talos.stage or talos.will_reboot:
         raise ConditionNotMet(f"{name}: the node is in stage {talos.stage or 'unknown'}")
-    if talos.launch is None or talos.has_data is None or talos.etcd.state not in (*RECOVERABLE_STATES, "Running"):
-        raise ConditionNotMet(f"{name}: {describe_etcd_service(talos)}")
+    if talos.launch is None or not (talos.has_data or talos.is_empty):
+        raise ConditionNotMet(f"{name}: {talos.etcd_summary}")
     if is_time_synced(talos.time_status.value) is False:
         raise ConditionNotMet(f"{name}: the node's clock is not synchronized")
     plan = execution.plan

@@ -13,7 +13,7 @@ from etcd_dr.ports.talos import TalosAdmin
 from etcd_dr.workflows.recovery.steps.execution import ConditionNotMet, RecoveryExecution
 from etcd_dr.workflows.recovery.steps.member_client import RecoveryMemberClient
 from etcd_dr.workflows.talos.access import open_talos_node
-from etcd_dr.workflows.talos.node_steps import describe_etcd_service, has_failed, inspect_talos_node, is_serving
+from etcd_dr.workflows.talos.node_steps import has_failed, inspect_talos_node, is_serving
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,10 +45,10 @@ class _TalosApiMemberClient:
                 context={"service_text": talos.etcd.latest_event_message},
             )
         if talos.etcd.state != "Running":
-            raise ConditionNotMet(f"{self.place}: {describe_etcd_service(talos)}")
+            raise ConditionNotMet(f"{self.place}: {talos.etcd_summary}")
         status = self.status(deadline=self.execution.limits.call_deadline)
         if not status.is_learner and not is_serving(self.execution, self.place, talos):
-            raise ConditionNotMet(f"{self.place}: {describe_etcd_service(talos)}")
+            raise ConditionNotMet(f"{self.place}: {talos.etcd_summary}")
         return status
 
     def members(self) -> tuple[Member, ...]:

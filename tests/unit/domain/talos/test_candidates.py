@@ -167,7 +167,7 @@ def test_explains_why_a_member_may_still_have_old_data(address: str, reason: str
     [
         (node(1), "no wipe is needed"),
         (failed_node(1), "wipe the EPHEMERAL partition."),
-        (failed_node(1, etcd_free=1 << 40), "wipe the EPHEMERAL and ETCD partitions."),
+        (failed_node(1, etcd_free=1 << 40), "wipe the ETCD partition,"),
     ],
 )
 def test_restore_lists_the_partitions_that_it_wipes(inspection: NodeInspection, description: str) -> None:

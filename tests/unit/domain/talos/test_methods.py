@@ -58,12 +58,12 @@ from unit.domain.talos.talos_nodes import (
 )
 
 MIB = 1 << 20
-BOTH_PARTITIONS = ("EPHEMERAL", "ETCD")
+ETCD_PARTITION = ("ETCD",)
 RECLAIM_SPACE_STEPS = ["talos-compact", *["talos-defragment"] * 3, "talos-disarm"]
 FINAL_STEPS = ["talos-verify", "take-snapshot"]
 SURVIVOR_IN_CONTAINER = assess_nodes(failed_node(1, mode="container"), node(2, mode="container"))
 TWO_INTACT_NODES = (node(1, HAS_DATA), node(2, HAS_DATA))
-EXTRA_ARGS_SETTING = "cluster.etcd.extraArgs"
+EXTRA_ARGS_SETTING = "extraArgs of cluster.etcd"
 
 
 @pytest.mark.parametrize(
@@ -262,7 +262,7 @@ def test_survivor_is_verified_and_copied_before_any_wipe() -> None:
     assert kinds.index("fetch-survivor") < kinds.index("talos-copy-data") < kinds.index("talos-wipe")
     [wipe] = [step for step in plan.steps if isinstance(step, TalosWipe)]
     assert wipe.node == "10.0.0.1"
-    assert wipe.labels == BOTH_PARTITIONS
+    assert wipe.labels == ETCD_PARTITION
     assert wipe.undo == ""
 
 
@@ -331,7 +331,7 @@ def test_wipe_advice_for_a_lost_node_uses_the_partitions_of_the_other_nodes() ->
         assess_nodes(node(1, etcd_free=1 << 40), UNREACHABLE_NODE, statements={"10.0.0.3": UserDeclaration.LOST})
     )
 
-    assert [advice for advice in plan.afterwards if "--system-labels-to-wipe=EPHEMERAL,ETCD" in advice]
+    assert [advice for advice in plan.afterwards if "--system-labels-to-wipe=ETCD" in advice]
 
 
 def test_repair_defragments_followers_first_and_then_disarms_the_alarm() -> None:

@@ -37,6 +37,8 @@ MAX_ENTRY_BYTES = 32 << 20
 MAX_LOCK_BYTES = 64 << 10
 STALE_FACT = "is_stale"
 """Marks an `INTENT` entry that only invalidates a step's result. The step runs again later."""
+CONSENTS_FACT = "consents"
+"""The consents to risks with which a run has started."""
 NAMELESS_DIGEST_FACT = "plan_digest_without_names"
 """The digest of the plan as a store has it if the names are withheld. It is recorded if it differs from the plan's."""
 _NAMING_FACTS: Mapping[str, type[WorkloadImpact | ClientImpact | ExpectedWorkloads]] = {

@@ -7,6 +7,8 @@ The gate checks the plan's assumptions (`domain/recovery/execution/assumptions.p
 3. After the members have stopped, and before their data is moved. This check counts toward the downtime, so it reads
    only their data directories, and a small database with locks. The other checks use the assessment that made the plan.
 
+Before each phase that replaces something, it also requires the user's consent to the platform's risks (`risks.py`).
+
 After a harmless change, the gate marks the stale parts of the preparation in the journal, and the executor repeats them.
 """
 
@@ -18,6 +20,7 @@ from types import UnionType
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.recovery.checks.risks import raise_unless_ignored
 from etcd_dr.domain.recovery.execution.assumptions import AssumptionCheck
 from etcd_dr.domain.recovery.execution.journal import STALE_FACT, EntryKind, StepFacts
 from etcd_dr.domain.recovery.plan import PlanFacts, extract_stopped_facts
@@ -102,6 +105,9 @@ class Gate:
         elif disruption > Disruption.NONE and not self._has_switched and self._is_needed() and not self._check_switch():
             return False
 
+        if disruption is Disruption.REPLACE:
+            execution = self._execution
+            raise_unless_ignored(platform_steps(execution.plan.platform).find_risks(execution), execution.position)
         self._has_switched |= disruption >= Disruption.STOP
         self._is_observation_current &= all(step.id in self._execution.checked for step in phase)
         self._stopped_nodes += [step.node for step in phase if isinstance(step, StopEtcd)]

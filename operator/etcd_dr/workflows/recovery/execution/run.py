@@ -20,6 +20,7 @@ from functools import partial
 
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.execution.journal import (
+    CONSENTS_FACT,
     NAMELESS_DIGEST_FACT,
     EntryKind,
     JournalEntry,
@@ -525,6 +526,8 @@ class _RecoveryRun:
 
     def origin_facts(self) -> StepFacts:
         facts: StepFacts = {"place": self.execution.ports.workspaces.location}
+        if consents := self.execution.ports.consents:
+            facts[CONSENTS_FACT] = ", ".join(sorted(consents))
         if self.lock is not None:
             facts[_LOCKED_FACT] = True
         if self.lock is not None and self.lock.taken_from is not None:

@@ -12,8 +12,10 @@ from etcd_dr.config.target import Target
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.assessment import Assessment
+from etcd_dr.domain.recovery.checks.risks import Risk
 from etcd_dr.domain.recovery.checks.version_comparison import VersionComparison
 from etcd_dr.domain.recovery.execution.journal import StepFacts
+from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.workflows.recovery.check_results import CheckResults
@@ -98,6 +100,10 @@ class PlatformChecks(ABC):
     def review_results(self, plan: Plan, facts: Mapping[str, StepFacts], *, can_ask: bool) -> Iterable[Finding]:
         """Return the findings in the `facts` of the checked steps, by step ID. `can_ask` is false with `--yes`."""
         return ()
+
+    def find_risks(self, position: RecoveryPosition, open_ports: Callable[[], RecoveryPorts]) -> list[Risk]:
+        """Return the risks for which the executor would stop, so that the user can be asked in advance."""
+        return []
 
     def obtain_consent(self, plan: Plan, facts: Mapping[str, StepFacts], dialog: PlatformDialog) -> Plan:
         """Return the plan with the optional steps to which the user has agreed."""

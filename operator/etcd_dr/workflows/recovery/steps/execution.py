@@ -19,7 +19,7 @@ from typing import ClassVar, TypeVar
 
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.nodes.keys import ENCRYPTION_CONFIG_FLAG, read_flags
-from etcd_dr.domain.recovery.execution.journal import JournalEntry, StepFacts
+from etcd_dr.domain.recovery.execution.journal import CONSENTS_FACT, JournalEntry, StepFacts, names_in
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import ManualStep, PlanStep
@@ -156,6 +156,7 @@ class RecoveryPorts:
         unselected_stores: The cluster's other stores, if the user selected one. No data is restored from them.
         warn: Prints a warning for the user.
         complete_report_command: Adds options to a command in the report of a plan that has finished.
+        consents: The consents to risks that the user has given for this run (see `Risk`).
     """
 
     tools: RecoveryToolset
@@ -175,6 +176,7 @@ class RecoveryPorts:
     unselected_stores: tuple[Archive, ...] = ()
     warn: Callable[[str], None] = lambda _: None
     complete_report_command: Callable[[Plan, str], str] = lambda _, command: command
+    consents: frozenset[str] = frozenset()
 
     @property
     def context(self) -> Context:
@@ -285,6 +287,12 @@ class RecoveryExecution:
     @property
     def recovery_id(self) -> str:
         return self.plan.recovery_id
+
+    @property
+    def consents(self) -> frozenset[str]:
+        """The consents to risks that the user has given in this run and in earlier ones."""
+        recorded = (names_in(entry.facts, CONSENTS_FACT) for entry in self.recorder.entries)
+        return self.ports.consents.union(*recorded)
 
     def archive(self) -> Archive:
         if not self.ports.has_store:

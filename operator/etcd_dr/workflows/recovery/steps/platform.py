@@ -13,6 +13,7 @@ from typing import Any, ClassVar, TypeVar
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import parse_etcd_id
 from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.checks.risks import Risk
 from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.errors import EtcdError
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
@@ -74,6 +75,10 @@ class PlatformSteps(ABC):
 
     def phase_scope(self, execution: RecoveryExecution) -> PhaseScope:
         return PhaseScope(range(0), nullcontext)
+
+    def find_risks(self, execution: RecoveryExecution) -> list[Risk]:
+        """Return the irreversible harm that the pending steps would do. There is none if old data is only moved aside."""
+        return []
 
     @abstractmethod
     def cluster_id(self, execution: RecoveryExecution) -> int | None:
