@@ -15,6 +15,7 @@ from grpclib.const import Status
 from etcd_dr.adapters.talos.proto import machine_pb2
 from real.peers.talos import Faults, Machine, TalosSimulator
 from real.peers.talos.client import MachineClient, reset_request
+from real.peers.talos.generation import document
 from real.peers.talos.membership import LEARNER_MARKER
 from real.peers.talos.node import ETCD_DIRECTORY, RECOVERY_SNAPSHOT
 from real.peers.talos.roles import READER
@@ -173,6 +174,37 @@ def test_interrupted_learner_joins_again(talos_simulator: StartSimulator) -> Non
 
     assert membership(client)["memberID"] != learner["memberID"]
     assert [member.isLearner for member in simulator.members()] == [False, False]
+
+
+def test_static_endpoints_replace_discovery(talos_simulator: StartSimulator) -> None:
+    """The Kubernetes endpoint is the first node, so that node cannot find the second one without them."""
+    simulator = talos_simulator(nodes=2, release="1.15.0", start="unbootstrapped", is_air_gapped=True)
+    first, second = simulator.machines
+    simulator.wait_until_waiting(second)
+    simulator.client(second).call("Bootstrap")
+    simulator.wait_until(lambda: second.is_serving)
+    assert first.node.control_planes() == [first.address]
+
+    simulator.patch_config(first, document("StaticEndpointsConfig", addresses=[second.address]))
+    simulator.wait_until_healthy()
+
+    assert len(simulator.members()) == 2
+
+
+@pytest.mark.parametrize(
+    ("release", "form", "kinds"),
+    [("1.15.0", "v1alpha1", set()), ("1.14.9", "documents", {"KubeClusterConfig"})],
+)
+def test_runs_with_the_other_configuration_form(
+    talos_simulator: StartSimulator, release: str, form: str, kinds: set[str]
+) -> None:
+    simulator = talos_simulator(nodes=1, release=release, config_form=form)
+    [machine] = simulator.machines
+
+    config = machine.node.validate(machine.node.machine_config)
+
+    assert {found["kind"] for found in config.find_all("KubeClusterConfig", "EtcdCAConfig")} == kinds
+    assert "etcd" in config.main["cluster"]
 
 
 def test_static_pods_require_the_admin_role_or_redaction(talos_simulator: StartSimulator) -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from real.peers.talos import Machine, TalosRelease, TalosSimulator
 from real.peers.talos.generation import DELETE, document, installer_image, static_address, unattended_install
@@ -130,7 +131,7 @@ def test_reports_the_error_of_each_node(talos_simulator: StartSimulator, tmp_pat
         talosctl(f"-n {worker} etcd snapshot db.snapshot")
 
 
-@pytest.mark.parametrize("release", ["1.9.6", "1.10.9", "1.11.6", "1.12.6", "1.13.9", "1.14.0"])
+@pytest.mark.parametrize("release", ["1.9.6", "1.10.9", "1.11.6", "1.12.6", "1.13.9", "1.14.0", "1.15.0"])
 def test_maintenance_mode_accepts_generated_configurations(
     talos_simulator: StartSimulator, tmp_path: Path, release: str
 ) -> None:
@@ -164,6 +165,12 @@ def test_maintenance_mode_accepts_generated_configurations(
         pytest.param(
             "1.14.0", document("KubeEtcdEncryptionConfig", config={"resources": []}), "already set", id="conflict"
         ),
+        pytest.param("1.14.9", document("EtcdMemberConfig"), "not registered", id="document of 1.15"),
+        pytest.param(
+            "1.15.0", {"cluster": {"etcd": {"advertisedSubnets": ["10.0.0.0/8"]}}}, "already set", id="both etcd forms"
+        ),
+        pytest.param("1.15.0", {**document("EtcdCAConfig"), **DELETE}, "requires the EtcdCAConfig", id="no etcd CA"),
+        pytest.param("1.15.0", document("KubeletConfig", image="kubelet:v1.32.0"), "kubelet image", id="old document"),
     ],
 )
 def test_maintenance_mode_rejects_invalid_configurations(
@@ -192,6 +199,20 @@ def test_talos_1_14_installs_with_its_own_documents(talos_simulator: StartSimula
     machine = simulator.apply_config(simulator.add_blank_machine(), config)
 
     assert machine.node.config.kubernetes_ca == ca
+
+
+def test_talos_1_15_has_documents_and_p384_authorities(talos_simulator: StartSimulator, tmp_path: Path) -> None:
+    subnets = document("EtcdMemberConfig", advertisedSubnets=["127.0.0.0/8"])
+    simulator = talos_simulator(nodes=1, release="1.15.0", patches=[subnets])
+    config = simulator.machines[0].node.config
+
+    members = Talosctl(simulator, tmp_path)(f"-n {simulator.addresses[0]} etcd members")
+
+    assert "talos-1" in members
+    assert set(config.main["cluster"]) == {"token"}
+    assert config.find("EtcdMemberConfig").keys() >= {"image", "advertisedSubnets"}
+    for authority in (config.talos_ca, config.etcd_ca, config.kubernetes_ca):
+        assert getattr(load_pem_private_key(authority.key, password=None), "key_size", None) == 384
 
 
 def test_installer_image_determines_the_release(talos_simulator: StartSimulator) -> None:

@@ -1,6 +1,6 @@
 """The Talos API simulator: a simulated Talos control plane that runs real etcd members.
 
-Each node has an API server on its own loopback address (port 50000, Ed25519 mutual TLS, roles from the client
+Each node has an API server on its own loopback address (port 50000, mutual TLS, roles from the client
 certificate), a directory that represents its disks, and an etcd process on ports 2379 and 2380. Restores use the real
 etcdutl. Service states, the join loop, learners, resets and error messages follow the Talos source
 (internal/app/machined and internal/app/apid), including the differences from 1.9 to 1.15 that affect a recovery.

@@ -7,10 +7,12 @@ from pathlib import Path
 
 import yaml
 
-from real.peers.talos.machine_config import LINK_NAME, Document, MachineConfig
+from real.peers.talos.conversion import convert_to_documents
+from real.peers.talos.document_schemas import NEWER_DOCUMENTS
+from real.peers.talos.machine_config import LINK_NAME, Document, MachineConfig, dump
+from real.peers.talos.machine_config import document as document  # noqa: PLC0414
 from real.peers.talos.settings import MachineType, Patch, TalosRelease, TalosSettings
 from real.peers.talos.talosctl_program import run_talosctl
-from real.peers.talos.validation import NEWER_DOCUMENTS
 
 CLUSTER_NAME = "talos-simulator"
 INSTALL_DISK = "/dev/vda"
@@ -27,7 +29,7 @@ def generate_config(
     if machine_type != "worker":
         etcd = {"image": f"registry.k8s.io/etcd:v{settings.binaries.version}"}
         patches.append({"machine": {"type": machine_type}, "cluster": {"etcd": etcd}})
-    return _run_gen_config(
+    text = _run_gen_config(
         settings.talosctl,
         secrets,
         endpoint,
@@ -38,6 +40,7 @@ def generate_config(
         f"--install-image={installer_image(release.tag)}",
         *(f"--config-patch={yaml.safe_dump(patch)}" for patch in patches),
     )
+    return convert_to_documents(text, release) if settings.generates_documents else text
 
 
 def generate_talosconfig(talosctl: Path, secrets: Path, path: Path, *, endpoints: Sequence[str]) -> Path:
@@ -49,20 +52,39 @@ def generate_talosconfig(talosctl: Path, secrets: Path, path: Path, *, endpoints
 
 
 def apply_patches(talosctl: Path, text: str, patches: Sequence[Patch]) -> str:
-    """Return the patched configuration. Documents that talosctl does not know are added or replaced, not merged."""
+    """Return the patched configuration. Documents that talosctl does not know are merged here."""
     if not patches:
         return text
     config = MachineConfig(text)
     newer_documents = {document["kind"]: document for document in config.find_all(*NEWER_DOCUMENTS)}
     flags = []
     for patch in patches:
-        parsed = MachineConfig(patch if isinstance(patch, str) else yaml.dump(patch, Dumper=_DumperWithoutAliases))
-        newer_documents |= {document["kind"]: document for document in parsed.find_all(*NEWER_DOCUMENTS)}
+        parsed = MachineConfig(patch if isinstance(patch, str) else dump(patch))
+        for change in parsed.find_all(*NEWER_DOCUMENTS):
+            if DELETE.items() <= change.items():
+                del newer_documents[change["kind"]]
+            else:
+                newer_documents[change["kind"]] = _merge(newer_documents.get(change["kind"], {}), change)
         if known_documents := parsed.text_without(NEWER_DOCUMENTS):
             flags.append(f"--patch={known_documents}")
     stdin = config.text_without(NEWER_DOCUMENTS)
     patched = run_talosctl(talosctl, "machineconfig", "patch", "/dev/stdin", *flags, stdin=stdin)
-    return "---\n".join([patched, *map(yaml.safe_dump, newer_documents.values())])
+    return "---\n".join([patched, *map(dump, newer_documents.values())])
+
+
+def _merge(base: Document, change: Document) -> Document:
+    """Merge mappings and append to lists, as a strategic merge patch does."""
+    merged = dict(base)
+    for key, value in change.items():
+        if value == DELETE:
+            del merged[key]
+        elif isinstance(value, dict) and isinstance(base.get(key), dict):
+            merged[key] = _merge(base[key], value)
+        elif isinstance(value, list):
+            merged[key] = [*base.get(key, ()), *value]
+        else:
+            merged[key] = value
+    return merged
 
 
 def with_user_volume(text: str, name: str, kind: str, *, release: TalosRelease) -> str:
@@ -81,10 +103,6 @@ def installer_image(release: str) -> str:
     return f"ghcr.io/siderolabs/installer:{TalosRelease.parse(release).tag}"
 
 
-def document(kind: str, **fields: object) -> Document:
-    return {"apiVersion": "v1alpha1", "kind": kind, **fields}
-
-
 def static_address(address: str, *, mac_address: str | None = None) -> Patch:
     """Return a patch for machine.network.interfaces that selects the link by its name or by `mac_address`."""
     link = {"deviceSelector": {"hardwareAddr": mac_address}} if mac_address else {"interface": LINK_NAME}
@@ -99,13 +117,6 @@ def unattended_install(disk: str = INSTALL_DISK, *, release: str = "1.14.0") -> 
         provisioning={"diskSelector": {"match": f'disk.dev_path == "{disk}"'}, "wipe": False},
     )
     return yaml.safe_dump_all([{"machine": {"install": DELETE}}, install])
-
-
-class _DumperWithoutAliases(yaml.SafeDumper):
-    """Repeats a value that occurs twice, such as DELETE."""
-
-    def ignore_aliases(self, data: object) -> bool:
-        return True
 
 
 def _hostname_patch(hostname: str, release: TalosRelease) -> Document:

@@ -25,6 +25,23 @@ def lookup(document: Document, path: str) -> Any:
     return value
 
 
+def document(kind: str, **fields: object) -> Document:
+    return {"apiVersion": "v1alpha1", "kind": kind, **fields}
+
+
+def dump(document: Document) -> str:
+    """Return a document as Talos writes it, with PEM data in literal blocks and without aliases."""
+    return yaml.dump(document, Dumper=_Dumper, sort_keys=False, indent=4)
+
+
+class _Dumper(yaml.SafeDumper):
+    def ignore_aliases(self, data: object) -> bool:
+        return True
+
+    def represent_scalar(self, tag: str, value: str, style: str | None = None) -> yaml.ScalarNode:
+        return super().represent_scalar(tag, value, "|" if "\n" in value else style)
+
+
 class MachineConfig:
     """A multi-document configuration or patch. `main` is the v1alpha1 document. Raises yaml.YAMLError."""
 
@@ -46,6 +63,10 @@ class MachineConfig:
             part for part, document in self._parts if document and lookup(document, "kind") not in kinds
         )
 
+    def other_texts(self, *, without: Collection[str] = ()) -> list[str]:
+        """Return the original text of each document except `main`."""
+        return [part for part, document in self._parts if lookup(document, "kind") not in (None, *without)]
+
     @property
     def machine_type(self) -> MachineType:
         return lookup(self.main, "machine.type")
@@ -61,7 +82,11 @@ class MachineConfig:
 
     @property
     def enables_discovery(self) -> bool:
-        return bool(lookup(self.main, "cluster.discovery.enabled"))
+        return bool(lookup(self.main, "cluster.discovery.enabled") or self.find("DiscoveryServiceConfig"))
+
+    @property
+    def static_endpoints(self) -> list[str]:
+        return list(self.find("StaticEndpointsConfig").get("addresses", ()))
 
     @property
     def talos_ca(self) -> CertificateAndKey:
@@ -69,13 +94,16 @@ class MachineConfig:
 
     @property
     def etcd_ca(self) -> CertificateAndKey:
-        return CertificateAndKey.decode(lookup(self.main, "cluster.etcd.ca") or {})
+        return self._issuer("EtcdCAConfig", "cluster.etcd.ca")
 
     @property
     def kubernetes_ca(self) -> CertificateAndKey:
-        if issuer := self.find("KubeAPIServerCAConfig").get("issuingCA"):
+        return self._issuer("KubeAPIServerCAConfig", "cluster.ca")
+
+    def _issuer(self, kind: str, path: str) -> CertificateAndKey:
+        if issuer := self.find(kind).get("issuingCA"):
             return CertificateAndKey(issuer["cert"].encode(), issuer["key"].encode())
-        return CertificateAndKey.decode(lookup(self.main, "cluster.ca") or {})
+        return CertificateAndKey.decode(lookup(self.main, path) or {})
 
     @property
     def install_disk(self) -> str | None:

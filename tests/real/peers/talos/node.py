@@ -99,7 +99,8 @@ class Node:
 
     def endpoints(self) -> dict[str, list[str]]:
         """Return the control-plane addresses that the node knows, by the ID of their Endpoint resource."""
-        return {
+        static = {"static": self.config.static_endpoints} if self.config.find("StaticEndpointsConfig") else {}
+        return static | {
             "controlplane": [self.config.endpoint_host],
             "discovery": [node.address for node in self.discovered_nodes() if node.is_control_plane],
             "kube-apiserver": list(self.listed_api_servers),

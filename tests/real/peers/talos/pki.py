@@ -1,4 +1,4 @@
-"""The certificate authorities of a Talos cluster. The Talos CA uses Ed25519 keys, and the others use ECDSA.
+"""The certificate authorities of a Talos cluster. Up to Talos 1.14, a new Talos CA uses Ed25519. All others use ECDSA.
 
 The key type matters, because some clients fail against Talos only for lack of Ed25519 support (grpc/grpc#24252). Talos
 writes Ed25519 keys as PKCS#8 with the nonstandard PEM label `ED25519 PRIVATE KEY` (siderolabs/crypto).
@@ -22,6 +22,17 @@ from etcd_dr.adapters.local_cluster.certificates import TlsFiles
 
 PrivateKey = ed25519.Ed25519PrivateKey | ec.EllipticCurvePrivateKey
 _SERVER_AND_CLIENT = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
+_CA_KEY_USAGE = x509.KeyUsage(
+    digital_signature=True,
+    key_cert_sign=True,
+    content_commitment=False,
+    key_encipherment=False,
+    data_encipherment=False,
+    key_agreement=False,
+    crl_sign=False,
+    encipher_only=False,
+    decipher_only=False,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +50,13 @@ class CertificateAndKey:
 
     @property
     def talos_key_pem(self) -> bytes:
-        return self.key.replace(b"PRIVATE KEY", b"ED25519 PRIVATE KEY")
+        """The key as Talos writes it."""
+        key = serialization.load_pem_private_key(self.key, password=None)
+        if isinstance(key, ed25519.Ed25519PrivateKey):
+            return self.key.replace(b"PRIVATE KEY", b"ED25519 PRIVATE KEY")
+        return key.private_bytes(
+            serialization.Encoding.PEM, serialization.PrivateFormat.TraditionalOpenSSL, serialization.NoEncryption()
+        )
 
     def write(self, directory: Path, name: str, *, ca: bytes) -> TlsFiles:
         """Write the certificate, the key and the trusted CA to files in `directory`."""
@@ -66,13 +83,14 @@ class Authority:
         self.valid_until = self._issuer.not_valid_after_utc
 
     @classmethod
-    def generate(cls, organization: str = "talos") -> Authority:
-        """Return a CA that is valid for ten years from yesterday. As in Talos, only the `talos` CA uses Ed25519."""
+    def generate(cls, organization: str = "talos", *, curve: ec.EllipticCurve | None = None) -> Authority:
+        """Return a CA that is valid for ten years from yesterday. Without a curve, only the `talos` CA uses Ed25519."""
         start = datetime.now(UTC) - timedelta(days=1)
-        key = _new_key(is_ed25519=organization == "talos")
+        key = _new_key(curve or (None if organization == "talos" else ec.SECP256R1()))
         name = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, organization)])
         builder = _builder(name, key, start, start + timedelta(days=3650)).issuer_name(name)
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        builder = builder.add_extension(_CA_KEY_USAGE, critical=True)
         return cls(CertificateAndKey(_sign(builder, key), _key_pem(key)))
 
     @property
@@ -90,7 +108,7 @@ class Authority:
         valid_until: datetime | None = None,
     ) -> CertificateAndKey:
         """Issue a client certificate. With `addresses` or `names`, it is also a server certificate."""
-        key = _new_key(is_ed25519=isinstance(self._key, ed25519.Ed25519PrivateKey))
+        key = _new_key(self._key.curve if isinstance(self._key, ec.EllipticCurvePrivateKey) else None)
         subject = [x509.NameAttribute(NameOID.ORGANIZATION_NAME, name) for name in organizations]
         subject += [x509.NameAttribute(NameOID.COMMON_NAME, common_name)] if common_name else []
         is_server = bool(addresses or names)
@@ -108,13 +126,14 @@ class Authority:
         return CertificateAndKey(_sign(builder, self._key), _key_pem(key))
 
 
-def _new_key(*, is_ed25519: bool) -> PrivateKey:
-    return ed25519.Ed25519PrivateKey.generate() if is_ed25519 else ec.generate_private_key(ec.SECP256R1())
+def _new_key(curve: ec.EllipticCurve | None) -> PrivateKey:
+    return ed25519.Ed25519PrivateKey.generate() if curve is None else ec.generate_private_key(curve)
 
 
 def _sign(builder: x509.CertificateBuilder, key: PrivateKey) -> bytes:
-    # Ed25519 does not take a separate hash algorithm.
-    algorithm = None if isinstance(key, ed25519.Ed25519PrivateKey) else hashes.SHA256()
+    algorithm: hashes.SHA256 | hashes.SHA384 | None = None  # Ed25519 does not take a separate hash algorithm.
+    if isinstance(key, ec.EllipticCurvePrivateKey):
+        algorithm = hashes.SHA384() if key.key_size == 384 else hashes.SHA256()
     return builder.sign(key, algorithm).public_bytes(serialization.Encoding.PEM)
 
 

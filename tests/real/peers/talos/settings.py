@@ -103,6 +103,11 @@ class TalosRelease:
         return self >= TalosRelease(1, 15, 0)
 
     @property
+    def has_etcd_documents(self) -> bool:
+        """Since 1.15, EtcdCAConfig and EtcdMemberConfig replace cluster.etcd, and new CAs use ECDSA P-384."""
+        return self >= TalosRelease(1, 15, 0)
+
+    @property
     def has_redaction(self) -> bool:
         """Since 1.15, StaticPods are sensitive, and a request can ask for redacted resources."""
         return self >= TalosRelease(1, 15, 0)
@@ -240,6 +245,8 @@ class TalosSettings:
     - `is_air_gapped` makes the discovery service unreachable.
     - `patches` apply to the configurations of all initial nodes, and `node_patches` apply by node index.
     - `static_hostnames=False` omits the host names from the configurations, as if the names came from DHCP.
+    - `config_form` selects the generated configurations. `v1alpha1` is the form of 1.12, as on an upgraded cluster.
+      `documents` is the form of 1.14 or 1.15, and the default since 1.15.
     - `faults` are the initial faults of every node, including machines that are installed later.
     """
 
@@ -258,4 +265,11 @@ class TalosSettings:
     patches: Sequence[Patch] = ()
     node_patches: dict[int, Sequence[Patch]] = field(default_factory=dict)
     static_hostnames: bool = True
+    config_form: Literal["v1alpha1", "documents"] | None = None
     faults: Faults = field(default_factory=Faults)
+
+    @property
+    def generates_documents(self) -> bool:
+        if self.config_form is None:
+            return self.release.has_etcd_documents
+        return self.config_form == "documents" and self.release.has_features_of(14)

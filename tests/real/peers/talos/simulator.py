@@ -54,7 +54,7 @@ from real.peers.talos.node import API_PORT, CLIENT_PORT, DEFAULT_MAC_ADDRESS, PE
 from real.peers.talos.other_ports import API_SERVER_PORT, TRUSTD_PORT, OtherPorts
 from real.peers.talos.pki import Authority
 from real.peers.talos.roles import ADMIN
-from real.peers.talos.secrets_bundle import SecretsBundle, lease_secrets
+from real.peers.talos.secrets_bundle import SecretsBundle, lease_secrets, with_p384_authorities
 from real.peers.talos.server import ApiServer
 from real.peers.talos.settings import MachineType, Patch, TalosRelease, TalosSettings
 from real.peers.talos.talosconfig import admin_kubeconfig, write_talosconfig
@@ -139,8 +139,11 @@ class TalosSimulator:
     def new_secrets(self) -> SecretsBundle:
         """Return a bundle that no running simulator uses."""
         path = self.directory / f"secrets-{len(self._bundles)}" / "secrets.yaml"
-        self._bundles.append(self._leases.enter_context(lease_secrets(self.settings.talosctl, path)))
-        return self._bundles[-1]
+        bundle = self._leases.enter_context(lease_secrets(self.settings.talosctl, path))
+        if bundle.is_from_talosctl and self.settings.generates_documents and self.settings.release.has_etcd_documents:
+            bundle = with_p384_authorities(bundle)
+        self._bundles.append(bundle)
+        return bundle
 
     def new_address(self) -> str:
         """Return an unused loopback address in the nodes' /24 network."""

@@ -1,21 +1,22 @@
 """Validates a machine configuration for a Talos release.
 
 `talosctl validate` uses the rules of the installed version. This module also rejects settings that are too new for the
-release, checks some documents of Talos 1.14, and adds the Kubernetes version check that only a node performs. The
+release, checks the documents in document_schemas.py, and adds the Kubernetes version check that only a node performs. The
 tables follow pkg/machinery/config/types at the last tag of each minor release.
 """
 
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 
 import yaml
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from real.peers.talos.machine_config import Document, MachineConfig, lookup
+from real.peers.talos.document_schemas import NEWER_DOCUMENTS
+from real.peers.talos.machine_config import Document, MachineConfig, dump, lookup
 from real.peers.talos.roles import ADMIN, ETCD_BACKUP, OPERATOR, READER
 from real.peers.talos.settings import Mode, TalosRelease
 from real.peers.talos.talosctl_program import TalosctlError, run_talosctl
@@ -29,36 +30,6 @@ class UndecodableConfig(InvalidConfig):
     """The configuration has a syntax error, an unknown document or an unknown key."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Schema:
-    """The dotted paths of a document's fields, and of the v1alpha1 fields that the document replaces."""
-
-    replaces: tuple[str, ...]
-    required: tuple[str, ...] = ()
-    optional: tuple[str, ...] = ()
-
-
-NEWER_DOCUMENTS = {
-    "UnattendedInstallConfig": _Schema(
-        replaces=("machine.install",),
-        required=("provisioning.diskSelector.match",),
-        optional=("installer.image", "provisioning.wipe", "reboot"),
-    ),
-    "KubeTalosAPIAccessConfig": _Schema(
-        replaces=("machine.features.kubernetesTalosAPIAccess",),
-        optional=("allowedRoles", "allowedKubernetesNamespaces"),
-    ),
-    "KubeEtcdEncryptionConfig": _Schema(
-        replaces=("cluster.secretboxEncryptionSecret", "cluster.aescbcEncryptionSecret"), required=("config",)
-    ),
-    "KubeAPIServerCAConfig": _Schema(replaces=("cluster.ca",), required=("issuingCA.cert", "issuingCA.key")),
-    "KubeAggregatorCAConfig": _Schema(replaces=("cluster.aggregatorCA",), required=("issuingCA.cert", "issuingCA.key")),
-    "KubeServiceAccountConfig": _Schema(
-        replaces=("cluster.serviceAccount",), required=("issuer.privateKey", "issuer.issuerURL")
-    ),
-}
-"""The documents of Talos 1.14 that the simulator accepts, although talosctl does not know them."""
-
 _DOCUMENTS_BY_MINOR = {
     5: ("EventSinkConfig", "KmsgLogConfig", "SideroLinkConfig"),
     6: ("NetworkDefaultActionConfig", "NetworkRuleConfig"),
@@ -66,7 +37,7 @@ _DOCUMENTS_BY_MINOR = {
     8: ("KubeSpanEndpointsConfig", "TrustedRootsConfig", "VolumeConfig"),
     10: ("EthernetConfig", "PCIDriverRebindConfig", "UserVolumeConfig"),
     11: ("ExistingVolumeConfig", "RawVolumeConfig", "SwapVolumeConfig", "ZswapConfig"),
-    14: tuple(NEWER_DOCUMENTS),
+    **{minor: tuple(kind for kind, schema in NEWER_DOCUMENTS.items() if schema.minor == minor) for minor in (14, 15)},
 }
 _MINOR_OF_OTHER_DOCUMENTS = 12
 _FIELDS_BY_MINOR = {
@@ -77,10 +48,10 @@ _FIELDS_BY_MINOR = {
     12: ("machine.install.grubUseUKICmdline", "machine.network.kubespan.filters.excludeAdvertisedNetworks"),
 }
 _KUBERNETES_COMPONENTS = {
-    "kubelet": "machine.kubelet",
-    "kube-apiserver": "cluster.apiServer",
-    "kube-controller-manager": "cluster.controllerManager",
-    "kube-scheduler": "cluster.scheduler",
+    "kubelet": ("machine.kubelet", "KubeletConfig"),
+    "kube-apiserver": ("cluster.apiServer", "KubeAPIServerConfig"),
+    "kube-controller-manager": ("cluster.controllerManager", "KubeControllerManagerConfig"),
+    "kube-scheduler": ("cluster.scheduler", "KubeSchedulerConfig"),
 }
 
 
@@ -93,10 +64,12 @@ def validate_config(text: str, *, talosctl: Path, release: TalosRelease, mode: M
     raise_if_too_new(config, release)
     for document in config.find_all(*NEWER_DOCUMENTS):
         _validate_newer_document(document, config)
+    if config.find("EtcdMemberConfig") and not config.find("EtcdCAConfig"):
+        raise InvalidConfig("EtcdMemberConfig requires the EtcdCAConfig document to be present")
     # In cloud mode, talosctl does not require machine.install.
     flag = "--mode=cloud" if config.find("UnattendedInstallConfig") else f"--mode={mode}"
     try:
-        run_talosctl(talosctl, "validate", flag, "--config=/dev/stdin", stdin=config.text_without(NEWER_DOCUMENTS))
+        run_talosctl(talosctl, "validate", flag, "--config=/dev/stdin", stdin=_text_for_talosctl(config))
     except TalosctlError as error:
         error_type = InvalidConfig if re.search(r"\d+ errors? occurred", str(error)) else UndecodableConfig
         raise error_type(str(error)) from error
@@ -105,6 +78,15 @@ def validate_config(text: str, *, talosctl: Path, release: TalosRelease, mode: M
     if release.validates_kubernetes_version:
         _validate_kubernetes_version(config, release)
     return config
+
+
+def _text_for_talosctl(config: MachineConfig) -> str:
+    """Return the documents that talosctl knows. It requires the endpoint in the v1alpha1 document."""
+    endpoint = config.find("KubeClusterConfig").get("endpoint")
+    if not endpoint or not config.main:
+        return config.text_without(NEWER_DOCUMENTS)
+    cluster = {**(config.main.get("cluster") or {}), "controlPlane": {"endpoint": endpoint}}
+    return "---\n".join([dump({**config.main, "cluster": cluster}), *config.other_texts(without=NEWER_DOCUMENTS)])
 
 
 def raise_if_too_new(config: MachineConfig, release: TalosRelease) -> None:
@@ -139,17 +121,27 @@ def _validate_newer_document(document: Document, config: MachineConfig) -> None:
     for path in schema.replaces:
         if lookup(config.main, path) is not None:
             raise InvalidConfig(f"{kind}: .{path} is already set in v1alpha1 config")
-    if kind.startswith("Kube") and config.machine_type == "worker":
+    if not schema.allows_workers and config.machine_type == "worker":
         raise InvalidConfig(f"{kind} requires a control-plane node")
     if not set(document.get("allowedRoles", ())) <= {ADMIN, OPERATOR, READER, ETCD_BACKUP}:
         raise InvalidConfig(f"{kind}: invalid role")
+    if kind == "StaticEndpointsConfig" and not (document.get("addresses") or document.get("hostnames")):
+        raise InvalidConfig(f"{kind}: at least one address or hostname is required")
+    _validate_values(document)
+
+
+def _validate_values(document: Document) -> None:
     try:
+        for address in document.get("addresses", ()):
+            ip_address(address)
+        for subnet in (*document.get("advertisedSubnets", ()), *document.get("listenSubnets", ())):
+            ip_network(subnet.removeprefix("!"), strict=False)
         if certificate := lookup(document, "issuingCA.cert"):
             x509.load_pem_x509_certificate(certificate.encode())
         if key := lookup(document, "issuingCA.key") or lookup(document, "issuer.privateKey"):
             load_pem_private_key(key.encode(), password=None)
     except ValueError as error:
-        raise InvalidConfig(f"{kind}: invalid PEM data") from error
+        raise InvalidConfig(f"{document['kind']}: invalid address, subnet or PEM data") from error
 
 
 def _unknown_paths(mapping: Document, known_paths: set[str], prefix: str = "") -> list[str]:
@@ -164,8 +156,8 @@ def _unknown_paths(mapping: Document, known_paths: set[str], prefix: str = "") -
 
 
 def _validate_kubernetes_version(config: MachineConfig, release: TalosRelease) -> None:
-    for name, path in _KUBERNETES_COMPONENTS.items():
-        if image := lookup(config.main, f"{path}.image"):
+    for name, (path, kind) in _KUBERNETES_COMPONENTS.items():
+        if image := lookup(config.main, f"{path}.image") or config.find(kind).get("image"):
             match = re.search(r":v1\.(\d+)\.", image)
             if match is None or int(match[1]) not in release.kubernetes_minors:
                 raise InvalidConfig(f"{name} image is not valid: Talos {release.tag} does not support {image}")
