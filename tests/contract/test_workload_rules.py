@@ -242,6 +242,16 @@ def test_unreadable_volume_is_endangered_if_it_has_changed(restore, after, names
     assert [affected.name for affected in restore.impact.destroyed] == names
 
 
+def test_objects_in_an_unknown_encoding_are_not_edited_and_a_rescued_volume_needs_consent(restore):
+    restore.transform = lambda value: b"k8s:future:" + value[::-1]
+
+    effects = restore([volume(), claim(), node("cp1")], [volume("Retain"), claim(), node("cp1"), node("worker")])
+
+    assert "object.unreadable worker" in effects
+    assert [affected.name for affected in restore.impact.destroyed] == ["disk"]
+    assert restore.writes == {}
+
+
 def test_created_and_deleted_volumes_are_named_but_not_copied(restore):
     assert restore([], [volume(), claim()]) == ["volume.forgotten disk", "volume.forgotten data"]
     assert restore.writes == {}

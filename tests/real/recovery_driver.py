@@ -23,6 +23,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Self
 
+from etcd_dr import boltdb
 from etcd_dr.adapters.context import CancellablePause, CancellationSwitch, SystemClock, SystemTokens
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.local.nodes import open_local
@@ -303,6 +304,24 @@ class RecoveryDriver(LocalNodes):
     def query(self, endpoint: str, request: Callable[[EtcdMember], Any]) -> Any:
         with closing(self._connector().connect(endpoint)) as member:
             return retry_during_election(lambda: request(member))
+
+
+def database_of(driver: RecoveryDriver, name: str = "m1") -> Path:
+    return driver.data_dir(name) / "member/snap/db"
+
+
+def fill_and_commit(driver: RecoveryDriver, keys: int) -> bytes:
+    """Write keys, wait until every database file has them, and return the first member's file."""
+    revision = driver.fill(keys)
+    deadline = time.monotonic() + 60
+    for member in reversed(driver.cluster.members):
+        while True:
+            content = database_of(driver, member.name).read_bytes()
+            status = boltdb.examine(content).status
+            if status is not None and status.current_revision == revision:
+                break
+            assert time.monotonic() < deadline, f"{member.name} has not committed revision {revision}"
+    return content
 
 
 def expecting_another_cluster(plan: Plan) -> Plan:

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from builders.torn_database import zero_newest_root_page
-from etcd_dr import boltdb
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.local.nodes import open_local
 from etcd_dr.adapters.nodes.member_files import read_member_list
@@ -20,7 +19,7 @@ from etcd_dr.errors import NothingPossible, SnapshotDamaged
 from real.member_log import wait_until_exited
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
-from real.recovery_driver import RecoveryDriver
+from real.recovery_driver import RecoveryDriver, database_of, fill_and_commit
 
 pytestmark = pytest.mark.suite("recovery")
 
@@ -36,24 +35,6 @@ def make_driver(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> I
             return stack.enter_context(RecoveryDriver(cluster, tmp_path))
 
         yield make
-
-
-def database_of(driver: RecoveryDriver, name: str = "m1") -> Path:
-    return driver.data_dir(name) / "member/snap/db"
-
-
-def fill_and_commit(driver: RecoveryDriver, keys: int) -> bytes:
-    """Write keys, wait until every database file has them, and return the first member's file."""
-    revision = driver.fill(keys)
-    deadline = time.monotonic() + 60
-    for member in reversed(driver.cluster.members):
-        while True:
-            content = database_of(driver, member.name).read_bytes()
-            status = boltdb.examine(content).status
-            if status is not None and status.current_revision == revision:
-                break
-            assert time.monotonic() < deadline, f"{member.name} has not committed revision {revision}"
-    return content
 
 
 def zero_database(driver: RecoveryDriver, name: str = "m1") -> None:

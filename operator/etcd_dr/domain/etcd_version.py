@@ -16,6 +16,7 @@ ETCDCTL_34_RESTORE_WARNING = (
 Restores performed by etcd-dr are not affected, because etcd-dr rewrites the member list (see
 adapters/etcd_programs.py).
 """
+KNOWN_MINORS: Sequence[tuple[int, int]] = ((3, 4), (3, 5), (3, 6), (3, 7))
 _VERSION = re.compile(r"v?(\d{1,4})\.(\d{1,4})\.(\d{1,4})(?:[-+].*)?", re.ASCII)
 
 

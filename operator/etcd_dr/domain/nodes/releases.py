@@ -10,10 +10,10 @@ For known problems in individual etcd releases, see docs/concepts/upgrade-checks
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.etcd_version import KNOWN_MINORS, EtcdVersion
 from etcd_dr.domain.nodes.advice import PlatformAdvice
 from etcd_dr.domain.nodes.bundled_etcd import K3S_RELEASES, RELEASES_BY_DISTRIBUTION
 from etcd_dr.domain.platforms import get_platform
@@ -36,7 +36,6 @@ _KUBEADM_MANAGED_SETTINGS = frozenset(
     {"experimental-initial-corrupt-check", "experimental-watch-progress-notify-interval"}
 )
 """Flags that kubeadm sets itself and renames to match the etcd version (cmd/kubeadm/app/phases/etcd/local.go)."""
-KNOWN_MINORS: Sequence[MinorVersion] = ((3, 4), (3, 5), (3, 6), (3, 7))
 _TARGET_VERSION = re.compile(
     r"(?:(?P<product>etcd|kubernetes|k8s|kubeadm|talos|k3s|rke2)[\s:=@/-]*)?"
     r"v?(?P<major>\d{1,3})\.(?P<minor>\d{1,3})(?:\.(?P<patch>\d{1,3}))?"

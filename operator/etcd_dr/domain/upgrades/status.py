@@ -23,12 +23,12 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from etcd_dr.domain.cluster import Member, format_etcd_id, parse_etcd_id
-from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.etcd_version import KNOWN_MINORS, EtcdVersion
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.upgrade_facts import DATABASE_MEMBERSHIP_SINCE, RollbackSnapshot
 from etcd_dr.domain.kubernetes_version import minor_releases
 from etcd_dr.domain.nodes.advice import PlatformAdvice
-from etcd_dr.domain.nodes.releases import KNOWN_MINORS, MinorVersion, format_minor, next_minor_version, parse_minor
+from etcd_dr.domain.nodes.releases import MinorVersion, format_minor, next_minor_version, parse_minor
 from etcd_dr.domain.text import format_count, format_duration, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 

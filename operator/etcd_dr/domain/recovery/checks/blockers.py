@@ -25,6 +25,7 @@ from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.checks.needs import Needs
 from etcd_dr.domain.recovery.checks.version_advice import VERSION_DIFFERS
+from etcd_dr.domain.recovery.data_loss.untested_etcd import UNTESTED_ETCD
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.workloads.impact import DATA_DESTRUCTION_CHECK
 from etcd_dr.errors import UsageError
@@ -52,7 +53,7 @@ _ISSUED_BY_CA = {**CA_FLAGS, "cert-file": "etcd-cafile"}
 
 def ignorable_checks() -> frozenset[str]:
     """Return the values of `--ignore-check`. They are the same on every platform."""
-    shared = frozenset({_PROGRAMS, _READ_ONLY, _IMAGES, ETCD_SETTINGS, DATA_DESTRUCTION_CHECK, V2_KEYS})
+    shared = frozenset({_PROGRAMS, _READ_ONLY, _IMAGES, ETCD_SETTINGS, DATA_DESTRUCTION_CHECK, V2_KEYS, UNTESTED_ETCD})
     platform_rules = (platform.checks for platform in PLATFORMS.values())
     return shared.union(
         _UNREADABLE_DATA,
@@ -88,6 +89,7 @@ def check_environment(plan: Plan, differences: Iterable[EnvironmentDifference] |
         if difference.hinders:
             is_fatal = plan.method is RecoveryMethod.RESTORE and difference.code in _UNREADABLE_DATA
             is_fatal |= difference.code in get_platform(plan.platform).checks.blocking_differences
+            is_fatal |= difference.code == UNTESTED_ETCD
             severity = Severity.CRITICAL if is_fatal else Severity.WARNING
             advice = difference.before or difference.after
             yield with_override(Finding(difference.code, severity, difference.summary, advice), plan)

@@ -13,6 +13,7 @@ from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.data_loss.later_writes import LaterWrites
 from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS, Loss
+from etcd_dr.domain.recovery.data_loss.untested_etcd import untested_release
 from etcd_dr.domain.text import format_count
 from etcd_dr.hints import problem_summary
 
@@ -38,6 +39,9 @@ def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: Late
     intact = [m for m in members if m.is_voter and m.readable_wal is not None and not m.readable_wal.problem]
     if len(intact) <= voter_count - quorum_size(voter_count) or not intact:
         return Loss(text=_describe_unknown_loss(members, remaining))
+    if release := next(filter(None, map(untested_release, intact)), ""):
+        cause = f"etcd-dr may not recognize every write in the WAL of {release}"
+        return Loss(text=_format_unknown_loss(survivor, cause, remaining))
     if all(member.verdict is not MemberVerdict.DAMAGED for member in intact):
         return Loss(revisions=count, text=remaining) if count else NO_LOSS
     # A disk that has lost other writes may also have lost the end of the WAL, which leaves no trace.
@@ -60,6 +64,11 @@ def _describe_remaining_writes(holder: MemberAssessment, count: int) -> str:
     return f"up to {format_count(count, 'write')} in the WAL of {holder.name}{reason}"
 
 
+def _format_unknown_loss(survivor: MemberAssessment, cause: str, remaining: str) -> str:
+    included = f". The loss includes {remaining}" if remaining else ""
+    return f"unknown: any write after revision {survivor.revision}, because {cause}{included}"
+
+
 def _describe_unknown_loss(members: Sequence[MemberAssessment], remaining: str) -> str:
     survivor = members[0]
     for member in members:
@@ -70,8 +79,7 @@ def _describe_unknown_loss(members: Sequence[MemberAssessment], remaining: str) 
             cause = f"the WAL of {member.name} could not be read"
         else:
             continue
-        included = f". The loss includes {remaining}" if remaining else ""
-        return f"unknown: any write after revision {survivor.revision}, because {cause}{included}"
+        return _format_unknown_loss(survivor, cause, remaining)
     if survivor.readable_wal is None:
         return f"possibly the most recent writes (any write that {survivor.name} had not yet applied)"
     unseen = f"any write that {survivor.name} had not yet received"

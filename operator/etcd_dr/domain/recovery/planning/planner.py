@@ -31,6 +31,7 @@ from etcd_dr.domain.recovery.data_loss.histories import (
     existing_cluster_loss,
 )
 from etcd_dr.domain.recovery.data_loss.losses import describe_loss
+from etcd_dr.domain.recovery.data_loss.untested_etcd import unproven_damage
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin, extract_plan_facts
 from etcd_dr.domain.recovery.planning.distribution_steps import (
     ALARM_CAUSES,
@@ -460,7 +461,10 @@ def build_plan(
             *follow_up_tasks(steps, new_cluster, is_store_available=is_store_available, new_machines=new_machines),
         ),
         statements=dict(assessment.declarations),
-        surroundings=tuple(v2_differences(assessment, next(reversed(situation.snapshots), None)))
+        surroundings=(
+            *v2_differences(assessment, next(reversed(situation.snapshots), None)),
+            *unproven_damage(assessment, kept_revision=new_cluster.source.revision),
+        )
         if new_cluster
         else (),
         new_machines=new_machines,
