@@ -252,6 +252,10 @@ class TalosNodeContract:
         with _raises_missing_role(ADMIN):
             talos.open(OPERATOR).remove_member(1, deadline=TIMEOUT_SECONDS)
 
+    def test_leaving_the_cluster_requires_the_admin_role(self, talos: TalosDriver) -> None:
+        with _raises_missing_role(ADMIN):
+            talos.open(OPERATOR).leave_cluster(deadline=TIMEOUT_SECONDS)
+
     def test_reset_requires_the_admin_role(self, talos: TalosDriver) -> None:
         with _raises_missing_role(ADMIN):
             talos.open(OPERATOR).reset(["EPHEMERAL"], deadline=TIMEOUT_SECONDS)
@@ -418,6 +422,30 @@ class DisruptiveContract:
         _call_when_stable(lambda: removed in others() and node.remove_member(removed, deadline=TIMEOUT_SECONDS))
 
         assert _call_when_stable(others) == [kept]
+
+    @pytest.mark.suite("talos")
+    def test_member_that_leaves_stops_etcd_and_deletes_its_data(self, new_talos: Callable[..., TalosDriver]) -> None:
+        node = new_talos().open()
+        own = node.etcd_status(deadline=TIMEOUT_SECONDS).member_id
+        boot_id = _boot_id(node)
+
+        _call_when_stable(lambda: node.leave_cluster(deadline=TIMEOUT_SECONDS))
+
+        assert _wait_for_etcd(node, lambda etcd: etcd.state == "Finished").is_healthy is not True
+        assert not node.list_directory(DATA_DIRECTORY, deadline=TIMEOUT_SECONDS)
+        assert _boot_id(node) == boot_id
+        members = _call_when_stable(lambda: node.etcd_members(local=False, deadline=TIMEOUT_SECONDS))
+        assert len(members) == 2
+        assert own not in {member.id for member in members}
+
+    def test_last_member_cannot_leave(self, new_talos: Callable[..., TalosDriver]) -> None:
+        node = new_talos(nodes=1).open()
+
+        with pytest.raises(EtcdError) as raised:
+            node.leave_cluster(deadline=TIMEOUT_SECONDS)
+
+        assert "not enough started members" in raised.value.context["detail"]
+        assert node.list_directory(DATA_DIRECTORY, deadline=TIMEOUT_SECONDS)
 
     @staticmethod
     def wipe(node: TalosAdmin) -> None:

@@ -5,6 +5,7 @@ The expected values come from the Talos source files that tests/real/peers/talos
 
 from __future__ import annotations
 
+from base64 import b64decode
 from collections.abc import Callable
 from typing import Any
 
@@ -205,6 +206,7 @@ def test_runs_with_the_other_configuration_form(
 
     assert {found["kind"] for found in config.find_all("KubeClusterConfig", "EtcdCAConfig")} == kinds
     assert "etcd" in config.main["cluster"]
+    assert config.secretbox_key == b64decode(simulator.secrets.secretbox_key)
 
 
 def test_static_pods_require_the_admin_role_or_redaction(talos_simulator: StartSimulator) -> None:

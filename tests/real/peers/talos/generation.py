@@ -9,8 +9,7 @@ import yaml
 
 from real.peers.talos.conversion import convert_to_documents
 from real.peers.talos.document_schemas import NEWER_DOCUMENTS
-from real.peers.talos.machine_config import LINK_NAME, Document, MachineConfig, dump
-from real.peers.talos.machine_config import document as document  # noqa: PLC0414
+from real.peers.talos.machine_config import LINK_NAME, Document, MachineConfig, document, dump
 from real.peers.talos.settings import MachineType, Patch, TalosRelease, TalosSettings
 from real.peers.talos.talosctl_program import run_talosctl
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from base64 import b64decode
 from pathlib import Path
 from typing import Self
 
@@ -10,15 +9,10 @@ from fakes.encrypted_values import encrypt_value, encryption_config
 from fakes.objects import etcd_entry
 from real.peers.kube_apiserver import KubeApiserver
 from real.peers.server import Server
-from real.peers.talos.machine_config import lookup
 from real.peers.talos.node import Node
 from real.peers.talos.simulator import TalosSimulator
 
 _SECRETBOX_KEY_NAME = "key2"
-
-
-def _decode(node: Node, setting: str) -> bytes:
-    return b64decode(lookup(node.config.main, f"cluster.{setting}"))
 
 
 class NodeApiserver(KubeApiserver):
@@ -28,12 +22,12 @@ class NodeApiserver(KubeApiserver):
         encryption = directory / "encryptionconfig.yaml"
         super().__init__(directory, program=program, etcd_binaries=node.settings.binaries, encryption_config=encryption)
         self._node = node
-        key = _decode(node, "secretboxEncryptionSecret")
+        key = node.config.secretbox_key
         encryption.write_bytes(encryption_config(("secretbox", _SECRETBOX_KEY_NAME, key)))
-        self.token_key.write_bytes(_decode(node, "serviceAccount.key"))
-        (directory / "aggregator-ca.crt").write_bytes(_decode(node, "aggregatorCA.crt"))
+        self.token_key.write_bytes(node.config.service_account_key)
+        (directory / "aggregator-ca.crt").write_bytes(node.config.aggregator_ca.certificate)
         # The second CA has issued the certificate of the test's client.
-        (directory / "ca.crt").write_bytes(_decode(node, "ca.crt") + self.ca.read_bytes())
+        (directory / "ca.crt").write_bytes(node.config.kubernetes_ca.certificate + self.ca.read_bytes())
 
     def __enter__(self) -> Self:
         return Server.__enter__(self)
@@ -58,13 +52,13 @@ def write_kubernetes_data(simulator: TalosSimulator, *, cluster_uid: str = "orig
     """Write the entries that matter without starting a `NodeApiserver`. The Secret shop/db has the password `hunter2`."""
     node = simulator.control_planes[0].node
     authorities = {
-        "client-ca-file": _decode(node, "ca.crt").decode(),
-        "requestheader-client-ca-file": _decode(node, "aggregatorCA.crt").decode(),
+        "client-ca-file": node.config.kubernetes_ca.certificate.decode(),
+        "requestheader-client-ca-file": node.config.aggregator_ca.certificate.decode(),
     }
     simulator.put(*etcd_entry("Namespace/kube-system", uid=cluster_uid))
     simulator.put(
         *etcd_entry("ConfigMap/extension-apiserver-authentication", namespace="kube-system", data=authorities)
     )
     key, value = etcd_entry("Secret/db", namespace="shop", data={"password": "aHVudGVyMg=="})
-    secret = _decode(node, "secretboxEncryptionSecret")
+    secret = node.config.secretbox_key
     simulator.put(key, encrypt_value("secretbox", secret, name=_SECRETBOX_KEY_NAME, value=value))

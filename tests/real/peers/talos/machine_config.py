@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from base64 import b64decode
 from collections.abc import Collection
 from fnmatch import fnmatchcase
 from typing import Any
@@ -99,6 +100,23 @@ class MachineConfig:
     @property
     def kubernetes_ca(self) -> CertificateAndKey:
         return self._issuer("KubeAPIServerCAConfig", "cluster.ca")
+
+    @property
+    def aggregator_ca(self) -> CertificateAndKey:
+        return self._issuer("KubeAggregatorCAConfig", "cluster.aggregatorCA")
+
+    @property
+    def service_account_key(self) -> bytes:
+        if key := lookup(self.find("KubeServiceAccountConfig"), "issuer.privateKey"):
+            return key.encode()
+        return b64decode(lookup(self.main, "cluster.serviceAccount.key"))
+
+    @property
+    def secretbox_key(self) -> bytes:
+        """The key that encrypts Secrets. In a KubeEtcdEncryptionConfig, it must be the first key."""
+        if resources := lookup(self.find("KubeEtcdEncryptionConfig"), "config.resources"):
+            return b64decode(resources[0]["providers"][0]["secretbox"]["keys"][0]["secret"])
+        return b64decode(lookup(self.main, "cluster.secretboxEncryptionSecret"))
 
     def _issuer(self, kind: str, path: str) -> CertificateAndKey:
         if issuer := self.find(kind).get("issuingCA"):
