@@ -39,10 +39,20 @@ class TalosSecrets:
         return self._dump(secrets | cluster, *documents)
 
     def config_1_14(self) -> bytes:
+        return self._dump({}, *self._kubernetes_documents())
+
+    def config_1_15(self, *accepted_etcd_cas: NodeAuthority) -> bytes:
+        etcd_ca = {
+            "kind": "EtcdCAConfig",
+            "issuingCA": {"cert": self.etcd_ca.certificate.decode(), "key": self.etcd_ca.key.traditional.decode()},
+            "acceptedCAs": [authority.certificate.decode() for authority in accepted_etcd_cas],
+        }
+        return self._dump({"etcd": None}, etcd_ca, *self._kubernetes_documents())
+
+    def _kubernetes_documents(self) -> tuple[dict, ...]:
         providers = [{"secretbox": {"keys": [{"name": "key2", "secret": self.secretbox}]}}]
         resources = [{"resources": ["secrets"], "providers": providers}]
-        return self._dump(
-            {},
+        return (
             {"kind": "KubeAPIServerCAConfig", "issuingCA": {"cert": self.kubernetes_ca.certificate.decode()}},
             {"kind": "KubeAggregatorCAConfig", "issuingCA": {"cert": self.aggregator_ca.certificate.decode()}},
             {"kind": "KubeServiceAccountConfig", "issuer": {"privateKey": self.service_account.traditional.decode()}},

@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from real.peers.talos.kubernetes_data import write_kubernetes_data
+from real.peers.talos.machine_config import MachineConfig, document, dump
 from real.talos_site import Site, new_node
 
 pytestmark = pytest.mark.suite("talos")
@@ -15,7 +16,8 @@ pytestmark = pytest.mark.suite("talos")
 
 @pytest.fixture
 def site(talos_simulator, tmp_path):
-    site = Site(talos_simulator(nodes=1), tmp_path)
+    """Talos 1.15 has P-384 CAs, and keeps its secrets in separate documents."""
+    site = Site(talos_simulator(nodes=1, release="1.15.0"), tmp_path)
     write_kubernetes_data(site.simulator)
     site.back_up()
     return site
@@ -44,6 +46,38 @@ def test_node_from_new_secrets_is_refused_and_a_second_attempt_succeeds(site):
 
     assert result.status == 0, result.err
     site.assert_serves(b"/kept", members=1)
+
+
+def test_snapshot_from_before_a_rotation_of_the_etcd_ca_is_restored(site):
+    simulator = site.simulator
+    [old] = simulator.machines
+    rotated = MachineConfig(old.node.machine_config)
+    other = MachineConfig(simulator.generate_config(secrets=simulator.new_secrets()))
+    documents = [text for text in rotated.other_texts() if "EtcdCAConfig" not in text]
+    config = "---\n".join([dump(rotated.main), *documents, dump(other.find("EtcdCAConfig"))])
+    site.lose_everything()
+    machine = simulator.apply_config(simulator.add_blank_machine(old.address), config)
+
+    result = site("restore", "--yes", "--talosconfig", simulator.talosconfig(), "--talos-nodes", old.address)
+
+    assert result.status == 0, result.err
+    assert "the etcd CA differs" in " ".join((result.out + result.err).split())
+    assert not machine.node.etcd_directory_is_empty
+
+
+def test_stored_static_endpoints_replace_a_lost_kubernetes_endpoint(talos_simulator, tmp_path):
+    site = Site(talos_simulator(nodes=2, release="1.15.0", is_air_gapped=True), tmp_path)
+    simulator = site.simulator
+    static = dump(document("StaticEndpointsConfig", addresses=simulator.addresses))
+    for machine in simulator.machines:
+        simulator.set_config(machine, f"{machine.node.machine_config}---\n{static}")
+    site.back_up()
+    simulator.destroy(simulator.machines[0])
+
+    result = site.restore(new_node(simulator.add_blank_machine(), "talos-1"))
+
+    assert result.status == 0, result.err
+    site.assert_serves(b"/kept", members=2)
 
 
 @pytest.mark.parametrize("role", ["os:admin", "os:etcd:backup"], ids=["stored configuration", "only the data"])

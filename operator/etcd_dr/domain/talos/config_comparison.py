@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import permutations
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.nodes.environment import ENCRYPTION_KEYS_MISSING, EnvironmentDifference, compare_node_files
@@ -17,8 +18,10 @@ from etcd_dr.domain.snapshots.key_files import key_entries
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
 from etcd_dr.domain.talos.machine_config import parse_machine_config
 from etcd_dr.domain.talos.secrets import (
+    ETCD_CA,
     TALOS_CA,
     ca_id_of,
+    can_rotate_etcd_ca,
     fingerprint_machine_config,
     published_key_files,
     read_encryption_config,
@@ -39,6 +42,7 @@ BLOCKING_CODES = (
     VERSION_SKEW,
 )
 """The differences that stop a recovery on Talos, where a wipe and a bootstrap cannot be undone."""
+_ETCD_CA_ROTATED = "talos.etcd_ca_rotated"
 _ETCD_PORTS = (2379, 2380)
 _USE_ORIGINAL_SECRETS = "Use machine configurations with the original secrets."
 _AFTER_NEW_SECRETS = (
@@ -69,10 +73,17 @@ def compare_secrets(
 ) -> Iterator[EnvironmentDifference]:
     """Yield the differences. `trials` are the results of decrypting the data's Secrets with each configuration."""
     current = [fingerprint_machine_config(node, body) for node, body in configs.items()]
-    differences = [
-        *(_failed_trials(trials) if trials else _missing_keys(configs, expected.config)),
-        *compare_node_files([_combine(expected, current)], current, snapshot_id=expected.files_snapshot_id),
-    ]
+    recorded = _combine(expected, current)
+    key_differences = list(_failed_trials(trials) if trials else _missing_keys(configs, expected.config))
+
+    def compare(recorded: NodeFingerprints, current: Sequence[NodeFingerprints]) -> list[EnvironmentDifference]:
+        return [*key_differences, *compare_node_files([recorded], current, snapshot_id=expected.files_snapshot_id)]
+
+    is_rotatable = any(map(can_rotate_etcd_ca, configs.values()))
+    if is_rotatable and not compare(_without_etcd_ca(recorded), [_without_etcd_ca(node) for node in current]):
+        yield from _compare_rotated_etcd_cas(recorded, current)
+        return
+    differences = compare(recorded, current)
     advised: set[str] = set()
     for difference in differences:  # The same advice resolves all of them, so only the first has the details.
         if not advised:
@@ -82,6 +93,45 @@ def compare_secrets(
         else:
             yield difference.replace(before="" if difference.code in advised else _USE_ORIGINAL_SECRETS, after="")
         advised.add(difference.code)
+
+
+def _without_etcd_ca(node: NodeFingerprints) -> NodeFingerprints:
+    return node.replace(authorities=tuple(file for file in node.authorities if file.path != ETCD_CA))
+
+
+def _compare_rotated_etcd_cas(
+    recorded: NodeFingerprints, current: Sequence[NodeFingerprints]
+) -> Iterator[EnvironmentDifference]:
+    """Compare the etcd CAs of configurations that have the cluster's other secrets.
+
+    The data does not depend on the etcd CA. Each member must only accept the CA that issues the certificates of each
+    other member, which is true in every phase of a rotation (pkg/machinery/config/types/etcd/ca.go in the Talos source).
+    """
+    accepted = {node.node: file.keys for node in current for file in node.authorities if file.path == ETCD_CA}
+    for issuer, peer in permutations(accepted, 2):
+        if accepted[issuer][0] not in accepted[peer]:
+            yield EnvironmentDifference(
+                code="authority.nodes_differ",
+                summary=f"the machine configuration of {peer} does not accept the etcd CA of {issuer}, so the members "
+                "could not connect to each other",
+                before=hint(
+                    "After a rotation of the etcd CA, older configurations have the old CA. Give all of them the "
+                    "current EtcdCAConfig document. See:",
+                    ShellCommand("etcd-dr docs talos-support/rotation-of-the-etcd-ca"),
+                ),
+            )
+            return
+    stored = recorded.authority_keys(ETCD_CA)
+    if stored and any(stored.isdisjoint(keys) for keys in accepted.values()):
+        yield EnvironmentDifference(
+            code=_ETCD_CA_ROTATED,
+            summary="the etcd CA differs from the CA in the stored machine configurations, so etcd rejects any client "
+            "that still has a certificate from that CA",
+            after=hint(
+                "To store the current machine configurations, take a snapshot with the os:admin role:",
+                ShellCommand("etcd-dr snapshot save"),
+            ),
+        )
 
 
 def _combine(expected: ExpectedSecrets, current: Sequence[NodeFingerprints]) -> NodeFingerprints:

@@ -1,8 +1,9 @@
 """Reads the YAML documents of a Talos machine configuration.
 
-A configuration has one `v1alpha1` document, and any number of documents with a `kind`. Talos 1.12 and 1.14 added kinds
-that replace parts of the `v1alpha1` document, so most settings are read from both places (pkg/machinery/config/types in
-the Talos source). Error messages never quote the configuration, because it contains secrets.
+A configuration has one `v1alpha1` document, and any number of documents with a `kind`. Since Talos 1.12, each release
+has added kinds that replace parts of the `v1alpha1` document, so most settings are read from both places
+(pkg/machinery/config/types in the Talos source). Error messages never quote the configuration, because it contains
+secrets.
 """
 
 from __future__ import annotations
@@ -79,7 +80,11 @@ def get(document: object, path: str) -> Any:
 
 
 def get_from_kind(documents: Iterable[Document], kind: str, path: str) -> Any:
-    return next((get(document, path) for document in documents if document.get("kind") == kind), None)
+    return get(find_kind(documents, kind), path)
+
+
+def find_kind(documents: Iterable[Document], kind: str) -> Document | None:
+    return next((document for document in documents if document.get("kind") == kind), None)
 
 
 def strings(value: object) -> tuple[str, ...]:

@@ -117,7 +117,7 @@ def predict_address(config: MachineConfig, machine: MaintenanceMachine, *, old_a
 
 def predict_peer_addresses(config: MachineConfig, machine: MaintenanceMachine, *, address: str) -> list[str]:
     """Return the addresses from which the member on the configured machine may connect to its peers."""
-    cidrs = config.subnets.get("cluster.etcd.advertisedSubnets", ())
+    cidrs = config.advertised_subnets
     return sorted(own for own in _configured_addresses(config, machine, address) if _is_selected(own, cidrs))
 
 
@@ -134,7 +134,7 @@ def find_misfits(config: MachineConfig, machine: MaintenanceMachine, *, old_addr
     if config.machine_type != "controlplane":
         yield f"it has machine type {config.machine_type or 'worker'} instead of controlplane"
     if config.forces_new_cluster:
-        yield "it sets force-new-cluster in cluster.etcd.extraArgs"
+        yield "it sets force-new-cluster in etcd's extraArgs"
     address = predict_address(config, machine, old_address=old_address)
     if not address:
         yield f"none of its static addresses ({', '.join(sorted(config.addresses))}) is in the machine's network"
@@ -152,6 +152,12 @@ def _address_misfits(config: MachineConfig, machine: MaintenanceMachine, address
     for setting, cidrs in config.subnets.items():
         if not any(_is_selected(own, cidrs) for own in addresses):
             yield f"{setting} ({', '.join(cidrs)}) matches none of the machine's addresses"
+    for spec in machine.address_specs.values():
+        link = str(spec.get("linkName"))
+        if link in config.link_destinations and str(spec.get("address")).partition("/")[0] == address:
+            cidrs = config.link_destinations[link]
+            if not cidrs or not _is_selected(address, cidrs):
+                yield f"the NetworkLinkIngressConfig for {link} drops the packets to {address}"
 
 
 def _is_selected(address: str, cidrs: Sequence[str]) -> bool:

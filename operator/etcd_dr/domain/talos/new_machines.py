@@ -394,29 +394,37 @@ def add_comparison(plan: StepList, nodes: Sequence[str]) -> None:
             endpoints[setup.node] = setup.config.endpoint_addresses
             addresses[setup.node] = predict_peer_addresses(setup.config.settings, setup.machine, address=setup.address)
     lost = (member for member in members if _is_lost(member) or member.verdict is MemberVerdict.SAID_LOST)
+    vacated = {host for member in members for host in _vacated_hosts(member)}
     plan.add(
         TalosCompareConfigs,
         peer_addresses={node: addresses.get(node, ()) for node in nodes},
-        lost_addresses=sorted({host for member in lost for host in _hosts(member)}),
+        lost_addresses=sorted(vacated.union(*map(_hosts, lost))),
         endpoint_addresses={node: endpoints[node] for node in nodes if endpoints.get(node)},
     )
 
 
+def _vacated_hosts(member: MemberAssessment) -> set[str]:
+    """Return the member's registered addresses that its node no longer has. The Kubernetes endpoint may be one."""
+    addresses = member.report.addresses if member.report is not None else None
+    return set() if addresses is None else {url_host_port(url)[0] for url in member.peer_urls} - addresses
+
+
 def count_endpoint_references(assessment: Assessment) -> Counter[str]:
-    """Return, for each node, the number of other nodes whose Kubernetes endpoint refers to it."""
+    """Return, for each node, the number of other nodes whose Kubernetes endpoint or static endpoints refer to it."""
     own: dict[str, set[str]] = {}
     endpoints: dict[str, Collection[str]] = {}
     for member in assessment.members:
         talos = talos_report(member.report)
         if talos is not None and (sources := talos.peer_sources.value) is not None:
             own[member.node] = {member.node.strip("[]"), *talos.advertised_addresses, *sources.own}
-            endpoints[member.node] = sources.endpoint
+            endpoints[member.node] = sources.endpoint | sources.static
     for setup in plan_setups(assessment):
         if setup.config is not None:
             settings = setup.config.settings
             own[setup.node] = {setup.address, *setup.machine.addresses, *settings.addresses, settings.hostname} - {""}
             # This machine may be unable to resolve a name of the nodes' network.
-            endpoints[setup.node] = setup.config.endpoint_addresses or [settings.endpoint_host.partition(".")[0]]
+            endpoint = setup.config.endpoint_addresses or [settings.endpoint_host.partition(".")[0]]
+            endpoints[setup.node] = settings.static_endpoints.union(endpoint)
     return Counter(node for node, other in permutations(own, 2) if not own[node].isdisjoint(endpoints[other]))
 
 

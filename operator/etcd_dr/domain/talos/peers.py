@@ -1,15 +1,15 @@
 """Predicts whether Talos nodes without data can find the members that they must join.
 
-Such a node knows only the addresses of the Kubernetes endpoint, those that the API server at that endpoint lists, and
-the discovered nodes (internal/pkg/etcd/endpoints.go in the Talos source). Discovery through Kubernetes needs the
-endpoint too, so only a discovery service is an alternative. An endpoint that is not a machine's address is assumed to
-be a working load balancer or virtual IP.
+Such a node knows only the addresses of the Kubernetes endpoint, those that the API server at that endpoint lists, the
+discovered nodes, and its StaticEndpointsConfig (internal/pkg/etcd/endpoints.go and controllers/k8s/static_endpoint.go
+in the Talos source). Discovery through Kubernetes needs the endpoint too, so it is no alternative. A Kubernetes
+endpoint that is not a machine's address is assumed to be a working load balancer or virtual IP.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.talos.config_comparison import ENDPOINT
@@ -34,14 +34,16 @@ class TalosPeer:
 
 
 def find_stranded(peers: Sequence[TalosPeer], lost_addresses: Collection[str]) -> list[TalosPeer]:
-    """Return the joining nodes whose endpoint never leads to a member."""
+    """Return the joining nodes whose endpoint and static addresses never lead to a member."""
     stranded = [peer for peer in peers if peer.must_join and peer.endpoint_addresses]
     while True:
-        dead = set(lost_addresses).union(*(peer.addresses for peer in stranded))
-        for peer in peers:
-            if peer not in stranded:
-                dead -= peer.addresses | peer.config.virtual_ips
-        remaining = [peer for peer in stranded if peer.endpoint_addresses <= dead]
+        live = set[str]().union(*(peer.addresses | peer.config.virtual_ips for peer in peers if peer not in stranded))
+        dead = set(lost_addresses).union(*(peer.addresses for peer in stranded)) - live
+        remaining = [
+            peer
+            for peer in stranded
+            if peer.endpoint_addresses <= dead and live.isdisjoint(peer.config.static_endpoints)
+        ]
         if len(remaining) == len(stranded):
             return remaining
         stranded = remaining
@@ -66,6 +68,14 @@ def check_peers(peers: Sequence[TalosPeer], lost_addresses: Collection[str]) -> 
     else:
         code = _DISCOVERY
         discovery = "it is unknown whether the discovery service is reachable"
+    # Only the nodes can resolve their static host names.
+    if not find_stranded(
+        [replace(p, must_join=False) if p.config.static_hostnames else p for p in peers], lost_addresses
+    ):
+        code = _DISCOVERY
+        discovery = "it is unknown whether a host name in StaticEndpointsConfig leads to a member"
+    elif any(peer.config.static_endpoints for peer in stranded):
+        discovery = f"StaticEndpointsConfig lists no running member, and {discovery}"
     nodes = ", ".join(peer.node for peer in stranded)
     yield EnvironmentDifference(
         code=code,
@@ -80,6 +90,7 @@ def _advice(stranded: Sequence[TalosPeer], member: TalosPeer) -> str:
     installed = [peer.node for peer in stranded if peer.discovered_nodes is not None]
     return hint(
         f"Make a discovery service available, or set the endpoint to {url} on the affected nodes until they have joined.",
+        f"On Talos 1.15 and later, add {member.node.strip('[]')} to their StaticEndpointsConfig instead.",
         *(ShellCommand(f"talosctl edit machineconfig --nodes {node}") for node in installed),
         "For a new machine, specify the edited file with --machine-config." if len(installed) < len(stranded) else "",
         "For the procedure and its alternatives, see:",

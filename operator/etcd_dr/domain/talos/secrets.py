@@ -1,7 +1,7 @@
 """Reads the cluster's secrets from a Talos machine configuration, in the forms that the rules for all platforms use.
 
 Talos derives the API server's files and flags from the configuration (internal/app/machined/pkg/controllers/k8s in the
-Talos source). A secret is named after its `v1alpha1` setting, even if a document of Talos 1.14 holds it.
+Talos source). A secret is named after its `v1alpha1` setting, even if a separate document holds it.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from etcd_dr.domain.nodes.expectations import ControlPlaneFacts
 from etcd_dr.domain.nodes.keys import KeyFile, NodeFingerprints, fingerprint_pem
 from etcd_dr.domain.talos.config_documents import (
     Document,
+    find_kind,
     get,
     get_from_kind,
     is_secrets_bundle,
@@ -29,7 +30,11 @@ AGGREGATOR_CA = "cluster.aggregatorCA"
 ETCD_CA = "cluster.etcd.ca"
 _SERVICE_ACCOUNT = "cluster.serviceAccount"
 _SERVICE_ACCOUNT_KIND = "KubeServiceAccountConfig"
-_AUTHORITY_KINDS = {KUBERNETES_CA: "KubeAPIServerCAConfig", AGGREGATOR_CA: "KubeAggregatorCAConfig"}
+_AUTHORITY_KINDS = {
+    KUBERNETES_CA: "KubeAPIServerCAConfig",
+    AGGREGATOR_CA: "KubeAggregatorCAConfig",
+    ETCD_CA: "EtcdCAConfig",
+}
 _ACCEPTED_AUTHORITIES = {TALOS_CA: "machine.acceptedCAs", KUBERNETES_CA: "cluster.acceptedCAs"}
 _ENCRYPTION_KEYS = (("secretbox", "key2", "secretboxEncryptionSecret"), ("aescbc", "key1", "aescbcEncryptionSecret"))
 """The provider, the name that Talos gives the key, and the setting. The first key encrypts new values."""
@@ -78,6 +83,11 @@ def fingerprint_machine_config(node: str, body: bytes) -> NodeFingerprints:
         token_keys=tuple(file for file in token_keys if file.keys),
         authorities=tuple(file for file in authorities if file.keys),
     )
+
+
+def can_rotate_etcd_ca(body: bytes) -> bool:
+    """Return whether the configuration has the document that `talosctl rotate-ca --etcd` requires."""
+    return find_kind(load_all(body), _AUTHORITY_KINDS[ETCD_CA]) is not None
 
 
 def published_key_files(facts: ControlPlaneFacts) -> list[KeyFile]:

@@ -48,10 +48,14 @@ def read_node_config(fleet: TalosFleet, name: str, *, deadline: float) -> bytes:
 
 
 def read_peer_sources(node: TalosNode, deadline: float) -> PeerSources:
-    endpoint = node.resource(ENDPOINTS, "controlplane", deadline=deadline)
+    def read_endpoints(source: str) -> frozenset[str]:
+        resource = node.resource(ENDPOINTS, source, deadline=deadline)
+        return frozenset(strings(get(resource.spec, "addresses")) if resource is not None else ())
+
     addresses = (row.spec for row in node.resources(ADDRESSES, deadline=deadline))
     return PeerSources(
-        endpoint=frozenset(strings(get(endpoint.spec, "addresses")) if endpoint is not None else ()),
+        endpoint=read_endpoints("controlplane"),
+        static=read_endpoints("static"),
         discovered_nodes=len(node.resources(CLUSTER_MEMBERS, deadline=deadline)),
         own=frozenset(
             str(get(spec, "address")).partition("/")[0] for spec in addresses if get(spec, "scope") == "global"

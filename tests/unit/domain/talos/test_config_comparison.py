@@ -21,8 +21,10 @@ def blocking(expected, **configs):
     return [found.summary for found in compare_secrets(configs, expected) if found.code in BLOCKING_CODES]
 
 
-def test_both_formats_of_the_same_secrets_are_equal():
-    assert list(compare_secrets({"cp1": ORIGINAL.config(), "cp2": ORIGINAL.config_1_14()}, STORED)) == []
+def test_all_formats_of_the_same_secrets_are_equal():
+    configs = {"cp1": ORIGINAL.config(), "cp2": ORIGINAL.config_1_14(), "cp3": ORIGINAL.config_1_15()}
+
+    assert list(compare_secrets(configs, STORED)) == []
 
 
 @pytest.mark.parametrize("write", [TalosSecrets.config, TalosSecrets.config_1_14])
@@ -45,6 +47,45 @@ def test_old_ca_is_still_accepted_during_a_rotation():
     accepted = [{"crt": encode(ORIGINAL.kubernetes_ca.certificate)}]
 
     assert not blocking(STORED, cp1=replace(ORIGINAL, kubernetes_ca=NEW.kubernetes_ca).config(acceptedCAs=accepted))
+
+
+@pytest.mark.parametrize("secret", [field.name for field in fields(TalosSecrets)])
+def test_any_secret_that_differs_between_nodes_blocks_with_the_documents_of_1_15(secret):
+    changed = replace(ORIGINAL, **{secret: getattr(NEW, secret)}).config_1_15()
+
+    assert any("cp2" in summary for summary in blocking(STORED, cp1=ORIGINAL.config_1_15(), cp2=changed))
+
+
+def test_etcd_ca_is_listed_among_the_secrets_of_another_cluster():
+    assert any("cluster.etcd.ca" in summary for summary in blocking(STORED, cp1=NEW.config_1_15()))
+
+
+ROTATED = replace(ORIGINAL, etcd_ca=NEW.etcd_ca)
+ROTATION = {
+    "before": ORIGINAL.config_1_15(),
+    "new CA accepted": ORIGINAL.config_1_15(NEW.etcd_ca),
+    "new CA issues": ROTATED.config_1_15(ORIGINAL.etcd_ca),
+    "after": ROTATED.config_1_15(),
+}
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "codes"),
+    [
+        ("before", "new CA accepted", []),
+        ("new CA accepted", "new CA issues", []),
+        ("new CA issues", "after", ["talos.etcd_ca_rotated"]),
+        ("after", "after", ["talos.etcd_ca_rotated"]),
+        ("before", "new CA issues", ["authority.nodes_differ"]),
+        ("new CA accepted", "after", ["authority.nodes_differ"]),
+        ("after", "before", ["authority.nodes_differ"]),
+    ],
+)
+def test_rotation_of_the_etcd_ca_blocks_only_if_the_members_reject_each_other(first, second, codes):
+    differences = compare_secrets({"cp1": ROTATION[first], "cp2": ROTATION[second]}, STORED)
+
+    assert [difference.code for difference in differences] == codes
+    assert "talos.etcd_ca_rotated" not in BLOCKING_CODES
 
 
 def rule(subnet, ports="2379-2380", protocol="tcp", excluded=None):

@@ -16,6 +16,7 @@ from etcd_dr.domain.talos.maintenance import (
     find_version_misfits,
     predict_address,
     predict_etcd_version,
+    predict_peer_addresses,
 )
 from etcd_dr.domain.talos.node_state import TalosVersion
 
@@ -23,7 +24,7 @@ MAC = "52:54:00:12:34:56"
 MACHINE = MaintenanceMachine(
     host="10.1.0.1",
     fingerprint="abc=",
-    address_specs={"eth0/10.1.0.1/24": {"address": "10.1.0.1/24", "scope": "global"}},
+    address_specs={"eth0/10.1.0.1/24": {"address": "10.1.0.1/24", "scope": "global", "linkName": "eth0"}},
     links={"eth0": {"hardwareAddr": MAC, "driver": "virtio_net", "altNames": ["enp0s3"]}},
     disks={"sda": {"symlinks": ["/dev/disk/by-id/wwn-1"]}, "sr0": {"cdrom": True, "readonly": True}},
     volumes={"sda": {"name": ""}, "sr0": {"name": "iso9660"}},
@@ -48,6 +49,14 @@ def alias(mac: str) -> dict[str, Any]:
     return {"kind": "LinkAliasConfig", "name": "net0", "selector": {"match": f'mac(link.permanent_addr) == "{mac}"'}}
 
 
+def etcd_member(**settings: Any) -> bytes:
+    return config({"kind": "EtcdMemberConfig", **settings})
+
+
+def link_filter(name: str, destinations: list[str] | None) -> bytes:
+    return config({"kind": "NetworkLinkIngressConfig", "name": name, "destinationAddresses": destinations})
+
+
 def misfits(body: bytes, machine: MaintenanceMachine = MACHINE) -> list[str]:
     return list(find_misfits(parse_machine_config(body), machine))
 
@@ -66,6 +75,22 @@ def misfits(body: bytes, machine: MaintenanceMachine = MACHINE) -> list[str]:
         pytest.param(config(install={"disk": "/dev/disk/by-id/wwn-1"}), id="disk symlink"),
         pytest.param(config(install={"disk": "/dev/sdz", "diskSelector": {"size": ">1GB"}}), id="disk selector"),
         pytest.param(config(cluster={"etcd": {"advertisedSubnets": ["!10.9.0.0/16"]}}), id="other subnet excluded"),
+        pytest.param(etcd_member(advertisedSubnets=["10.1.0.0/16"]), id="subnet in EtcdMemberConfig"),
+        *(
+            pytest.param(
+                config({"kind": kind, "name": "v0", "parent": "eth0"}, {"kind": "DHCPv4Config", "name": "v0"}), id=kind
+            )
+            for kind in ("MacVLANConfig", "VXLANConfig")
+        ),
+        pytest.param(
+            config(
+                {"kind": "VethConfig", "name": "v0", "peer": {"name": "v1"}}, {"kind": "VRFConfig", "links": ["v1"]}
+            ),
+            id="veth peer",
+        ),
+        pytest.param(link_filter("eth0", None), id="filter for the node's addresses"),
+        pytest.param(link_filter("eth0", ["10.1.0.0/24"]), id="filter for the subnet"),
+        pytest.param(link_filter("eth0.35", []), id="filter on another link"),
     ],
 )
 def test_configuration_fits(body: bytes) -> None:
@@ -84,6 +109,12 @@ def test_configuration_fits(body: bytes) -> None:
         (with_interface(deviceSelector={"hardwareAddr": "aa:*"}), "aa:*"),
         (config(alias("aa:aa:aa:aa:aa:aa")), "aa:aa:aa:aa:aa:aa"),
         (config(cluster={"etcd": {"advertisedSubnets": ["10.0.0.0/24"]}}), "advertisedSubnets"),
+        (etcd_member(advertisedSubnets=["10.0.0.0/24"]), "advertisedSubnets in EtcdMemberConfig"),
+        (etcd_member(listenSubnets=["10.0.0.0/24"]), "listenSubnets in EtcdMemberConfig"),
+        (etcd_member(extraArgs={"force-new-cluster": ["true"]}), "force-new-cluster"),
+        (config({"kind": "MacVLANConfig", "name": "v0", "parent": "eth1"}), "eth1"),
+        (link_filter("eth0", ["10.0.0.1/32"]), "NetworkLinkIngressConfig"),
+        (link_filter("eth0", []), "NetworkLinkIngressConfig"),
         (config(kubelet={"nodeIP": {"validSubnets": ["10.0.0.0/8", "!10.1.0.1/32"]}}), "validSubnets"),
         (config(install={"disk": "/dev/nvme0n1"}), "/dev/nvme0n1"),
         (config(install={"disk": "/dev/sr0"}), "/dev/sr0"),
@@ -103,6 +134,8 @@ def test_configuration_does_not_fit(body: bytes, cause: str) -> None:
         (with_interface(interface="eth0", cidr="10.0.0.1/24"), "", "10.0.0.1"),
         (with_interface(interface="eth0", vlans=[{"addresses": ["10.0.0.1/24"]}]), "", "10.0.0.1"),
         (config(link_config("eth0", "10.0.0.1/24")), "", "10.0.0.1"),
+        (config({"kind": "LinkConfig", "addresses": [{"address": "10.0.0.1/32", "scope": "link"}]}), "", "10.1.0.1"),
+        (config({"kind": "VethConfig", "name": "v0", "addresses": [{"address": "10.0.0.1/31"}]}), "", "10.1.0.1"),
         (with_interface(interface="eth0", addresses=["10.0.0.1/24", "10.1.0.7/24"]), "", "10.1.0.7"),
         (with_interface(interface="eth0", addresses=["10.0.0.1/24", "10.1.0.7/24"]), "10.0.0.1", "10.0.0.1"),
         (with_interface(interface="eth0", dhcp=True, vlans=[{"addresses": ["192.168.0.1/24"]}]), "", "10.1.0.1"),
@@ -148,6 +181,9 @@ def test_device_path_in_an_expression_does_not_match_a_symbolic_link() -> None:
         (config({"kind": "HostnameConfig"}), "v1.8.4", "", "require Talos 1.12"),
         (config(install={"grubUseUKICmdline": False}), "v1.11.5", "", "require Talos 1.12"),
         (config({"kind": "HostnameConfig"}), "v1.12.0", "v1.12.6", ""),
+        (config({"kind": "KubeNodeConfig"}), "v1.13.9", "", "require Talos 1.14"),
+        (config({"kind": "EtcdCAConfig"}), "v1.14.9", "", "require Talos 1.15"),
+        (config({"kind": "EtcdCAConfig"}), "v1.16.0", "1.15", ""),
         (config(), "v1.13.9", "1.12", ""),
         (config(), "", "1.13", ""),
     ],
@@ -188,6 +224,8 @@ def test_installer_must_not_overwrite_the_boot_medium() -> None:
         (config(install={"image": "installer:v1.10.3"}), True, 6),
         (config(), False, 6),
         (config(cluster={"etcd": {"image": "etcd:v3.7.1"}}), False, 7),
+        (etcd_member(image="registry.example:5000/etcd:3.7.1"), False, 7),
+        (config(install={"image": "installer:v1.15.0"}), False, 7),
     ],
 )
 def test_predicts_the_etcd_version(body: bytes, is_installed: bool, minor: int) -> None:
@@ -199,6 +237,13 @@ def test_predicts_the_etcd_version(body: bytes, is_installed: bool, minor: int) 
 
     assert version is not None
     assert version.minor == minor
+
+
+def test_peer_addresses_follow_the_subnets_in_the_member_document() -> None:
+    links = link_config("eth0", "10.1.0.1/24"), link_config("eth1", "10.2.0.1/24")
+    settings = parse_machine_config(config(*links, {"kind": "EtcdMemberConfig", "advertisedSubnets": ["10.2.0.0/16"]}))
+
+    assert predict_peer_addresses(settings, MACHINE, address="10.1.0.1") == ["10.2.0.1"]
 
 
 def test_reads_the_host_name_and_the_endpoint_from_separate_documents() -> None:

@@ -280,6 +280,14 @@ def test_replacement_without_quorum_does_not_ask_to_fix_the_new_machine() -> Non
     assert "machine configuration" not in candidate_for(assessment, RecoveryMethod.REPLACE).obstacle
 
 
+def test_bootstraps_the_node_in_the_static_endpoints() -> None:
+    configs = [stored(number, static_endpoints=frozenset({"10.0.0.2"})) for number in (1, 2, 3)]
+
+    plan = plan_for(assess_with(*(blank(f"10.0.0.{n}", configs=configs) for n in (1, 2, 3))))
+
+    assert plan.expected.members[0].node == "10.0.0.2"
+
+
 def test_bootstraps_the_node_at_the_kubernetes_endpoint() -> None:
     configs = [replace(config, resolved_endpoint=("10.0.0.3",)) for config in CONFIGS]
 

@@ -9,6 +9,7 @@ from etcd_dr.domain.talos.peers import TalosPeer, check_peers
 from etcd_dr.domain.talos.versions import compare_with_survivors
 
 MEMBER, JOINER, LOST, BALANCER = "10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.100"
+STATIC = "---\nkind: StaticEndpointsConfig\n"
 
 
 def codes(endpoint: set[str], config: MachineConfig, discovered: tuple[int | None, int | None] = (0, 0)) -> list[str]:
@@ -38,6 +39,10 @@ def test_endpoint_leads_to_no_member(endpoint):
         ("cluster: {discovery: {enabled: true, registries: {service: {disabled: true}}}}", (2, 2), ["talos.endpoint"]),
         ("---\nkind: DiscoveryServiceConfig", (2, None), []),
         (f"---\nkind: Layer2VIPConfig\nname: {LOST}", (0, 0), []),
+        (f"{STATIC}addresses: [{MEMBER}, {LOST}]", (0, 0), []),
+        (f"{STATIC}addresses: [{JOINER}, {LOST}]", (0, 0), ["talos.endpoint"]),
+        (f"{STATIC}addresses: [10.9.9.9]", (0, 0), ["talos.endpoint"]),
+        (f"{STATIC}hostnames: [cp.example.com]", (0, 0), ["talos.discovery"]),
     ],
 )
 def test_alternatives_to_a_lost_endpoint(settings, discovered, expected):
