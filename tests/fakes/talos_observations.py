@@ -83,7 +83,17 @@ def node(number: int, **overrides: Any) -> TalosReport:
         "time_status": ProbeResult({"synced": True}),
         "clock": ProbeResult(ClockReading(0.1, 0.05)),
         "etcd_spec": ProbeResult({"name": f"cp-{number}", "advertisedAddresses": [host]}),
-        "data_directory": ProbeResult(DataState("/var/lib/etcd", exists=True, has_wal=True, database_bytes=100 << 20)),
+        "data_directory": ProbeResult(
+            DataState(
+                "/var/lib/etcd",
+                exists=True,
+                has_wal=True,
+                database_bytes=100 << 20,
+                cluster_id=None,
+                member_id=None,
+                created_at=None,
+            )
+        ),
         "mounts": ProbeResult((MountUsage("/var", 50 << 30, 40 << 30),)),
         "cluster_members": ProbeResult(MACHINES),
         "static_pods": ProbeResult(PODS),
@@ -204,7 +214,7 @@ PREPARING = etcd_service("Preparing", "Running pre state", healthy=None)
 NO_KUBELET = ProbeResult((ServiceReport("kubelet", "Initialized"),))
 UNREADY = TalosResource(STATIC_POD_STATUSES, "kube-apiserver", {"conditions": [{"type": "Ready", "status": "False"}]})
 REMOVED_LINE = '{"ts":"2026-08-19T12:00:00Z","msg":"the member has been permanently removed from the cluster"}'
-NO_DATA = {"data_directory": ProbeResult(DataState("/var/lib/etcd", exists=True))}
+NO_DATA = {"data_directory": ProbeResult(DataState.empty("/var/lib/etcd", exists=True))}
 INVALID_POD_LINE = '"msg":"Failed to read pods from URL","v":0,"err":"invalid pod: [spec.containers: Required value]"\n'
 PREPARING_LINE = "[talos] 2026/08/20 11:00:00 service[etcd](Preparing): Running pre state"
 REQUEST = SigningRequest("csr-1", "kubernetes.io/kubelet-serving", "system:node:cp-3", NOW - timedelta(hours=1))
@@ -256,6 +266,7 @@ TALOS_EXAMPLES: dict[str, TalosObservation] = {
         services=etcd_service("Preparing", "Bootstrap requested", "Running pre state", healthy=None)
     ),
     "etcd.not_joined": with_third_node(services=PREPARING, **NO_DATA),
+    "etcd.left": with_third_node(membership=ProbeResult({"phase": "left"})),
     "etcd.unhealthy": with_third_node(services=etcd_service(healthy=False, last_message="context deadline exceeded")),
     "node.init": with_third_node(machine_type=ProbeResult("init")),
     "node.worker": with_third_node(machine_type=ProbeResult("worker")),

@@ -17,6 +17,8 @@ from scenarios.documented_json import differences, examples
 
 pytestmark = pytest.mark.suite("talos")
 
+BOTH_LIFECYCLES = pytest.mark.parametrize("release", ["1.14.9", "1.15.0"])
+"""Talos 1.15 has moved the bootstrap and the join from the etcd service to a controller."""
 CONTROLLER_ERRORS = {
     "kubernetes.foreign_endpoint": (
         "k8s.NodeStatusController",
@@ -51,7 +53,7 @@ def test_healthy_control_plane_has_no_false_findings_with_any_role(
 
 def test_reports_each_stage_of_a_worsening_outage(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """First a clock and a disk fail, then one node, then quorum is lost, and finally no node responds."""
-    simulator = talos_simulator()
+    simulator = talos_simulator(release="1.15.0")
     harness = TalosHarness(simulator, tmp_path)
     first, second, third = simulator.machines
 
@@ -81,18 +83,19 @@ def test_reports_each_stage_of_a_worsening_outage(talos_simulator: StartSimulato
     assert "talos.unreachable" in harness.doctor(timeout="2s")
 
 
-def test_reports_why_etcd_does_not_start(talos_simulator: StartSimulator, tmp_path: Path) -> None:
+@BOTH_LIFECYCLES
+def test_reports_why_etcd_does_not_start(talos_simulator: StartSimulator, tmp_path: Path, release: str) -> None:
     """Each Bootstrap call succeeds and clears the service history, so the node appears never to have been
     bootstrapped.
     """
-    simulator = talos_simulator(nodes=1, start="unbootstrapped")
+    simulator = talos_simulator(nodes=1, start="unbootstrapped", release=release)
     harness = TalosHarness(simulator, tmp_path)
     [machine] = simulator.machines
-    simulator.wait_for_state(machine, "Preparing")
+    simulator.wait_until_waiting(machine)
     assert harness.wait_for_finding("etcd.not_bootstrapped")["severity"] == "critical"
+    assert [line for line in harness.diagnosis["not_looked_at"] if "Kubeconfig" not in line] == []
 
     simulator.client(machine).call("Bootstrap", machine_pb2.BootstrapRequest(recover_etcd=True))
-    simulator.wait_for_state(machine, "Failed")
     assert "no such file or directory" in harness.wait_for_finding("etcd.restore_failed")["summary"]
 
     machine.faults.image_pull_fails_with = "dial tcp: lookup registry.k8s.io: no such host"
@@ -110,13 +113,14 @@ def test_reports_why_etcd_does_not_start(talos_simulator: StartSimulator, tmp_pa
     assert harness.wait_for_finding("etcd.removed", hint="EPHEMERAL")
 
 
-def test_reports_why_a_node_does_not_join(talos_simulator: StartSimulator, tmp_path: Path) -> None:
+@BOTH_LIFECYCLES
+def test_reports_why_a_node_does_not_join(talos_simulator: StartSimulator, tmp_path: Path, release: str) -> None:
     """The node first finds no control-plane endpoint, and is then blocked by a learner that is never promoted."""
-    simulator = talos_simulator(start="unbootstrapped")
+    simulator = talos_simulator(start="unbootstrapped", release=release)
     harness = TalosHarness(simulator, tmp_path)
     first, stuck, last = simulator.machines
     stuck.faults.is_never_promoted = stuck.faults.never_joins = last.faults.never_joins = True
-    simulator.wait_for_state(first, "Preparing")
+    simulator.wait_until_waiting(first)
 
     simulator.client(first).call("Bootstrap")
     assert harness.wait_for_finding("etcd.not_joined", hint="cannot find an existing member")["member"]
@@ -126,10 +130,31 @@ def test_reports_why_a_node_does_not_join(talos_simulator: StartSimulator, tmp_p
     last.faults.never_joins = False
     assert harness.wait_for_finding("etcd.not_joined", "etcd.learner", hint="one at a time")["member"]
 
+    simulator.advance_time(timedelta(minutes=12))
+    learner = harness.doctor(timeout="8s")["etcd.learner"]
+    assert learner["severity"] == "warning"
+    assert ("reset" in learner["next_step"]) is (release == "1.14.9")
+
+
+def test_node_that_has_left_joins_again_after_the_suggested_reboot(
+    talos_simulator: StartSimulator, tmp_path: Path
+) -> None:
+    simulator = talos_simulator(nodes=2, release="1.15.0")
+    harness = TalosHarness(simulator, tmp_path)
+    leaving = simulator.machines[1]
+
+    simulator.client(leaving).call("EtcdLeaveCluster")
+    assert harness.wait_for_finding("etcd.left", hint="reboot")["member"] == f"{leaving.address}:50000"
+    assert not {"etcd.removed", "etcd.not_joined"} & {finding["code"] for finding in harness.diagnosis["findings"]}
+
+    simulator.reboot(leaving)
+    simulator.wait_until_healthy()
+    assert "etcd.left" not in harness.doctor()
+
 
 def test_reports_machine_types_and_closed_ports(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """A worker's API only starts after trustd has issued its certificate."""
-    simulator = talos_simulator(nodes=2, machine_types={0: "init", 1: "worker"})
+    simulator = talos_simulator(nodes=2, machine_types={0: "init", 1: "worker"}, release="1.14.9")
     harness = TalosHarness(simulator, tmp_path)
     machine, worker = simulator.machines
     assert {"node.init", "node.worker"} <= set(harness.doctor("--talos-nodes", ",".join(simulator.addresses)))
@@ -151,7 +176,7 @@ def test_reports_kubernetes_problems_while_the_services_are_healthy(
     talos_simulator: StartSimulator, tmp_path: Path
 ) -> None:
     """Logged errors are ignored shortly after boot, when they are normal, and after they stop recurring."""
-    simulator = talos_simulator(nodes=1)
+    simulator = talos_simulator(nodes=1, release="1.15.0")  # Since this release, os:reader gets redacted static pods.
     harness = TalosHarness(simulator, tmp_path)
     [machine] = simulator.machines
     codes = {*CONTROLLER_ERRORS, "kubelet.manifest"}

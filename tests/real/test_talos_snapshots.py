@@ -18,11 +18,13 @@ from fakes.polling import poll_until
 from fakes.stored_objects import encode_stored_value, key_of
 from real.peers.etcd_tools import StockTools
 from real.peers.talos import TalosSimulator
+from real.peers.talos.kubernetes_data import write_kubernetes_data
 from real.peers.talos.pki import Authority
 from real.peers.talos.roles import ADMIN, ETCD_BACKUP, READER
 from real.quiet_cron import cron_of_half_a_day_ago
 from real.slow_machine import LONG_HEALTH_TIMEOUTS
 from real.talos_harness import LONG_TIMEOUT_FLAG, StartSimulator, TalosHarness
+from real.talos_site import Site
 
 pytestmark = pytest.mark.suite("integration")
 
@@ -100,6 +102,33 @@ def test_saves_a_snapshot_if_the_backup_role_cannot_read_the_status(
     assert [member["name"] for member in manifest["topology"]] == ["talos-1"]
     assert any("is up to date (permission denied)" in warning for warning in saved["warnings"])
     assert foreign.error["code"] == "etcd.foreign_cluster"
+
+
+@pytest.mark.suite("talos")
+@pytest.mark.parametrize("release", ["1.15.0", "1.16.0"])
+def test_backups_and_checks_work_on_the_newest_release_and_an_unknown_one(
+    talos_simulator: StartSimulator, tmp_path: Path, release: str
+) -> None:
+    site = Site(talos_simulator(nodes=1, release=release), tmp_path)
+    [machine] = site.simulator.machines
+    write_kubernetes_data(site.simulator)
+    admin = ("--talosconfig", site.simulator.talosconfig())
+    harness = TalosHarness(site.simulator, tmp_path)
+
+    site.back_up(role=ETCD_BACKUP)
+    site.back_up(role=ADMIN)
+    download = site("snapshot", "download", "latest", "--control-plane-files", tmp_path / "files")
+    drill = site("drill", "run", *admin)
+    disaster_copy = site("snapshot", "save", "--from-data-dir", "--no-encryption", *admin)
+    findings = poll_until(harness.doctor, lambda findings: len(findings) <= 1)
+
+    for result in (download, drill, disaster_copy):
+        assert result.status == 0, result.err
+    assert (
+        tmp_path / "files" / machine.address / "system/state/config.yaml"
+    ).read_text() == machine.node.machine_config
+    assert findings.keys() == {"quorum.no_tolerance"}
+    assert [line for line in harness.diagnosis["not_looked_at"] if "Kubeconfig" not in line] == []
 
 
 def assert_save_fails_and_stores_nothing(harness: TalosHarness, error: str, *, stall_timeout: str = "1m") -> None:

@@ -27,6 +27,7 @@ class TalosNodeDocument(JsonDocument):
     machine_type: Any
     """Normally a string. The value is passed through from the Talos API without validation."""
     etcd: str | None
+    """The state of the etcd service. If Talos 1.15 or later lists no such service, the phase of the membership."""
     etcd_healthy: bool | None
     member_id: EtcdId | None
     is_leader: bool | None
@@ -43,7 +44,7 @@ class TalosNodeDocument(JsonDocument):
             answers=node.is_reachable,
             version=None if node.version.value is None else node.version.value.tag,
             machine_type=node.machine_type.value,
-            etcd=None if service is None else service.state,
+            etcd=node.etcd_state or None,
             etcd_healthy=None if service is None else service.is_healthy,
             member_id=None if status is None else status.member_id,
             is_leader=None if status is None else status.is_leader,

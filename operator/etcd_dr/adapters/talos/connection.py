@@ -150,8 +150,8 @@ def _translate_grpc_error(
             subject=address,
             next_step=hint(
                 f"If etcd-dr runs in a pod, add {required_role} to spec.roles in the talos.dev ServiceAccount. "
-                "Also add the role to kubernetesTalosAPIAccess.allowedRoles on the control-plane nodes "
-                "(see deploy/talos/).",
+                "Also add the role to allowedRoles in kubernetesTalosAPIAccess or KubeTalosAPIAccessConfig on the "
+                "control-plane nodes (see deploy/talos/).",
                 "Outside the cluster, use an os:admin talosconfig to create a talosconfig with this role:",
                 ShellCommand(f"talosctl config new --roles {required_role} talosconfig"),
             ),

@@ -195,7 +195,7 @@ def _node_row(node: TalosReport) -> tuple[Cell, ...]:
         node.address,
         version.value.tag if version.value else access_problem(version.failure, is_reachable=node.is_reachable),
         str(node.machine_type.value or "-"),
-        service.state if service else None,
+        node.etcd_state or None,
         {True: "yes", False: "no", None: None}[service.is_healthy if service else None],
         role,
         status.version if status and status.version else None,

@@ -7,7 +7,8 @@ from typing import ClassVar
 
 from etcd_dr.domain.members.observation import CertificateRole
 from etcd_dr.domain.nodes.advice import RENEWAL_HINTS, PlatformAdvice, endpoint_host
-from etcd_dr.domain.nodes.bundled_etcd import TALOS_RELEASES
+from etcd_dr.domain.nodes.bundled_etcd import KUBEADM_RELEASES
+from etcd_dr.domain.talos.node_state import ETCD_SETTINGS, TalosReport
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 
@@ -31,7 +32,10 @@ class TalosAdvice(PlatformAdvice):
 
     distribution = "Talos"
     supports_any_etcd_version = False
-    settings_location = "cluster.etcd.extraArgs in the machine configuration (`talosctl -n NODE edit machineconfig`)"
+    settings_location = (
+        f"the extraArgs of {ETCD_SETTINGS}, whichever the machine configuration has "
+        "(`talosctl -n NODE edit machineconfig`)"
+    )
     process_and_log = "talosctl -e NODE -n NODE logs etcd --tail 50"
     _COMMANDS: ClassVar[Mapping[tuple[str, ...], str]] = {
         ("defrag",): "defrag",
@@ -66,7 +70,7 @@ class TalosAdvice(PlatformAdvice):
         )
 
     def validate_upgrade_release(self, distribution: str, minor: int, *, is_implied: bool, subject: str) -> None:
-        if distribution != self.distribution or (is_implied and minor > max(TALOS_RELEASES)):
+        if distribution != self.distribution or (is_implied and minor >= min(KUBEADM_RELEASES)):
             raise UsageError(
                 f"unknown Talos version (on Talos, upgrading Kubernetes to 1.{minor} does not change the etcd version)",
                 subject=subject,
@@ -75,11 +79,12 @@ class TalosAdvice(PlatformAdvice):
 
     def force_raft_snapshot_hint(self) -> str:
         return hint(
-            'To force a raft snapshot, add snapshot-count: "1" to cluster.etcd.extraArgs and reboot the node. Do '
-            "this on one node at a time:",
+            f'To force a raft snapshot, add snapshot-count: "1" to the extraArgs of {ETCD_SETTINGS}. Do this on one '
+            "node at a time:",
             ShellCommand("talosctl -n NODE edit machineconfig"),
+            "Talos 1.15 and later then restart etcd. On earlier releases, reboot the node:",
             ShellCommand("talosctl -n NODE reboot"),
-            "After etcd has served requests for two minutes, remove the setting and reboot the node again.",
+            "After etcd has served requests for two minutes, remove the setting in the same way.",
         )
 
     def add_member_hint(self) -> str:
@@ -91,8 +96,8 @@ class TalosAdvice(PlatformAdvice):
 
     def promote_hint(self, member_id: str) -> str:
         return (
-            "Wait for Talos to promote the learner. Talos stops trying after ten minutes, and member "
-            f"{member_id} must then rejoin the cluster. See `etcd-dr docs runbooks/members`."
+            "Wait for Talos to promote the learner. Talos 1.15 and later keep trying. Earlier releases stop after ten "
+            f"minutes, and member {member_id} must then rejoin the cluster. See `etcd-dr docs runbooks/members`."
         )
 
     def renew_certificate_hint(self, role: CertificateRole) -> str:
@@ -115,6 +120,17 @@ class TalosAdvice(PlatformAdvice):
 
 def talosctl(node: str, *arguments: str) -> str:
     return " ".join(["talosctl", "-e", node, "-n", node, *arguments])
+
+
+def wipe_etcd_hint(node: TalosReport, *, after: str = "") -> str:
+    """Return the command that wipes etcd's data on a node, and a warning if it also erases other data.
+
+    `after` is a command that must succeed first.
+    """
+    return hint(
+        ShellCommand(" && ".join(filter(None, (after, wipe_etcd_command(node.host, node.wipe_labels))))),
+        None if node.has_etcd_volume else "This also erases any local volumes on the node's EPHEMERAL partition.",
+    )
 
 
 def wipe_etcd_command(node: str, labels: Sequence[str] = ("EPHEMERAL",)) -> str:

@@ -12,12 +12,14 @@ from etcd_dr.domain.health.control_plane import ControlPlaneObservation, FailedP
 from etcd_dr.domain.members.observation import NOT_PROBED, KubernetesStatus, ProbeResult
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.members.urls import url_host_port
+from etcd_dr.domain.talos.logged_peers import member_id_on
 from etcd_dr.domain.talos.node_state import TalosReport
 from etcd_dr.errors import AccessDenied
 
 _ETCD_PROBES = frozenset({"status", "members", "quorum_read", "alarms", "etcd_log"})
 _CONTROL_PLANE_PROBES = _ETCD_PROBES | {
     "etcd_spec",
+    "membership",
     "etcd_volume",
     "data_directory",
     "static_pods",
@@ -60,15 +62,20 @@ class TalosObservation(ControlPlaneObservation):
     def has_quorum(self) -> bool | None:
         """Whether the cluster has quorum, or None if unknown.
 
-        If the health check was inconclusive, the state of the etcd service on each node is used instead. The result is
+        If the health check was inconclusive, the state of etcd on each node is used instead. The result is
         False if etcd is running on too few nodes to form a majority.
         """
         verdict = self.quorum.verdict if self.quorum is not None else QuorumVerdict.CANNOT_TELL
         if verdict is not QuorumVerdict.CANNOT_TELL:
             return verdict.has_quorum
-        services = [node.service("etcd") for node in self.control_planes]
-        possibly_running = sum(service is None or service.state == "Running" for service in services)
-        return False if self.is_complete and services and possibly_running < quorum_size(len(services)) else None
+        nodes = self.control_planes
+        possibly_running = sum(not node.is_etcd_stopped for node in nodes)
+        return False if self.is_complete and nodes and possibly_running < quorum_size(len(nodes)) else None
+
+    @property
+    def has_uninspected_quorum(self) -> bool:
+        """Whether the cluster has quorum, possibly on nodes that were not inspected."""
+        return bool(self.has_quorum) and not self.is_complete
 
     @property
     def listed_alarms(self) -> tuple[Alarm, ...] | None:
@@ -87,7 +94,7 @@ class TalosObservation(ControlPlaneObservation):
 
     def node_of(self, member: Member) -> TalosReport | None:
         for node in self.nodes:
-            if node.status.value and node.status.value.member_id == member.id:
+            if member_id_on(node) == member.id:
                 return node
 
         urls = (*member.peer_urls, *member.client_urls)
@@ -134,7 +141,7 @@ def _find_failed_probes(observation: TalosObservation) -> Iterator[FailedProbe]:
     for node in observation.nodes:
         service = node.service("etcd")
         skipped = _PROBES_COVERED_BY_RULES | (_CONTROL_PLANE_PROBES if node.is_worker else frozenset())
-        if service is not None and not service.is_healthy:
+        if node.is_etcd_stopped or (service is not None and not service.is_healthy):
             skipped |= _ETCD_PROBES  # The findings already explain why etcd is not responding.
         for probe_name in (probe.name for probe in fields(node) if probe.name not in ("address", *skipped)):
             failure = getattr(node, probe_name).failure

@@ -91,11 +91,11 @@ def _read_machined_log(node: TalosNode, timeout: float) -> str:
 def _read_data_state(node: TalosNode, timeout: float) -> DataState:
     """Return the state of the etcd data directory on a Talos node.
 
-    Any file in the directory counts as data, because any file would prevent Talos from bootstrapping etcd.
+    Any file except the learner marker counts as data, because it would prevent Talos from restoring a snapshot.
     """
     top = node.list_directory(talos.DATA_DIRECTORY, deadline=timeout)
-    if not top:
-        return DataState(talos.DATA_DIRECTORY, exists=top is not None)
+    if all(row.name.rpartition("/")[2] == talos.LEARNER_MARKER for row in top or ()):
+        return DataState.empty(talos.DATA_DIRECTORY, exists=top is not None)
     wal = node.list_directory(f"{talos.DATA_DIRECTORY}/member/wal", deadline=timeout) or ()
     snap = node.list_directory(f"{talos.DATA_DIRECTORY}/member/snap", deadline=timeout) or ()
     database = next((row for row in snap if row.name.rpartition("/")[2] == "db"), None)
@@ -109,6 +109,9 @@ def _read_data_state(node: TalosNode, timeout: float) -> DataState:
         database_bytes=database.size_bytes if database else 0,
         damage=damage if wals else "the WAL is missing",
         written_at=max((row.modified_at for row in rows if row.modified_at is not None), default=None),
+        cluster_id=None,
+        member_id=None,
+        created_at=None,
     )
 
 

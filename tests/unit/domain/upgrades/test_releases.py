@@ -51,6 +51,7 @@ def test_etcd_version_is_parsed_identically_on_every_platform(platform: str) -> 
         ("1.32.9", "static-pod", "3.5.16", "Kubernetes 1.32.9"),
         ("1.32.10", "static-pod", "3.5.24", "Kubernetes 1.32.10"),
         ("1.12", "talos", "3.6.14", "Talos 1.12"),
+        ("1.15", "talos", "3.7.5", "Talos 1.15"),
         ("1.8.4", "talos", "3.5.17", "Talos 1.8.4"),
         ("1.9.6", "talos", "3.5.21", "Talos 1.9.6"),
         ("v1.10.8", "talos", "3.5.21", "Talos 1.10.8"),
@@ -107,6 +108,13 @@ def test_requires_an_etcd_version_if_the_release_does_not_determine_it(text: str
         parse_target(text, platform)
 
     assert "--to 3." in raised.value.next_step
+
+
+def test_future_talos_release_is_not_mistaken_for_kubernetes() -> None:
+    with pytest.raises(UsageError) as raised:
+        parse_target("1.25", "talos")
+
+    assert "Kubernetes" not in raised.value.message
 
 
 def test_lists_the_releases_that_bundle_an_etcd_version() -> None:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import threading
 
+import pytest
+
 from etcd_dr.adapters.context import SystemClock
-from etcd_dr.domain.talos.node_state import MACHINE_TYPE, TalosVersion
+from etcd_dr.domain.talos.node_state import DATA_DIRECTORY, MACHINE_TYPE, FileEntry, TalosVersion
 from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.errors import AccessDenied, MemberTimeout, MemberUnreachable
 from etcd_dr.workflows.nodes.examine import EtcdCheckOptions
@@ -28,6 +30,17 @@ def test_collects_separate_results_for_every_node() -> None:
     assert first.machine_type.value == "controlplane"
     assert second.machine_type.value is None
     assert first.trustd.value is False
+
+
+@pytest.mark.parametrize(("names", "has_data"), [([".talos-learner"], False), ([".talos-learner", "copy.db"], True)])
+def test_learner_marker_is_not_data(names: list[str], has_data: bool) -> None:
+    fleet = FakeFleet(1)
+    entries = tuple(FileEntry(name, 17, is_directory=False) for name in names)
+    fleet["10.0.0.1:50000"].directories = {DATA_DIRECTORY: entries}
+
+    [node] = examine(fleet).nodes
+
+    assert node.has_data is has_data
 
 
 def test_denied_or_timed_out_query_does_not_affect_other_queries() -> None:

@@ -17,16 +17,14 @@ from etcd_dr.hints import ShellCommand, hint
 
 @rule.cluster(QUORUM_LOST)
 def quorum_lost(observation: TalosObservation) -> Iterator[RuleMatch]:
-    """If the health check was inconclusive, infer quorum loss from the Talos etcd service states."""
+    """If the health check was inconclusive, infer quorum loss from the state of etcd on each node."""
     if (
         observation.has_quorum is not False
         or observation.quorum is None
         or observation.quorum.verdict is not QuorumVerdict.CANNOT_TELL
     ):
         return
-    states = {
-        node.host: service.state for node in observation.control_planes if (service := node.service("etcd")) is not None
-    }
+    states = {node.host: node.etcd_state for node in observation.control_planes if node.etcd_state}
     running = sum(state == "Running" for state in states.values())
     yield RuleMatch(
         f"quorum is lost: etcd is running on {running} of "

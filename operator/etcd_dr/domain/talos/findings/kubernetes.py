@@ -10,7 +10,7 @@ The rules prefer data from the API server, and fall back to each node's resource
   kubelet starts.
 - A message that a node is not registered is ignored if the API server lists that node.
 
-The hints refer to machine configuration fields. Talos 1.14 and later also accept equivalent configuration documents.
+The hints name both a field and the document that replaces it since Talos 1.14, because Talos rejects both together.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ def static_pods(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
         yield RuleMatch(
             f"etcd is healthy, but there is no static pod for {comma_separated(missing)}",
             hint(
-                "This is expected if the component is disabled in machine.controlPlane." if may_be_disabled else None,
+                "This is expected if the machine configuration disables the component." if may_be_disabled else None,
                 "Check the controller log to find out why Talos has not created the pod:",
                 ShellCommand(talosctl(node.host, "logs", "controller-runtime", "--tail", "100")),
             ),
@@ -202,7 +202,8 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
         "kubelet.no_address",
         "critical",
         "Talos logs `no suitable node IP found`, and the kubelet service stays in the Initialized state.",
-        "The address filters exclude all of the node's addresses. Correct machine.kubelet.nodeIP.validSubnets.",
+        "The address filters exclude all of the node's addresses. Correct nodeIP.validSubnets in machine.kubelet or "
+        "KubeNodeConfig.",
         pattern=r"no suitable node IP found",
         repeated_within=None,
         summary="the kubelet cannot start because none of the node's addresses is a valid node IP",
@@ -228,7 +229,7 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
         summary="the cluster endpoint presents a certificate from another cluster, or this node was reused without "
         "being wiped",
         next_step=hint(
-            "Do not wipe the node yet. Check the DNS record, load balancer or VIP of cluster.controlPlane.endpoint. "
+            "Do not wipe the node yet. Check the DNS record, load balancer or VIP of the cluster endpoint. "
             "From this node, the endpoint must point to port 6443 on this cluster's control plane nodes. To list "
             "the endpoints, run:",
             ShellCommand("talosctl -e {node} -n {node} get endpoints"),
@@ -244,7 +245,8 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
         "warning",
         "Talos repeatedly logs `kubernetes endpoint watch error`.",
         "An API server is running, but this node cannot reach it through the cluster endpoint. Check the DNS record, "
-        "load balancer or VIP. If the address is wrong, correct cluster.controlPlane.endpoint on every node.",
+        "load balancer or VIP. If the address is wrong, correct the endpoint in cluster.controlPlane or "
+        "KubeClusterConfig on every node.",
         pattern=r"kubernetes endpoint watch error",
         summary="an API server is running, but this node cannot reach it through the cluster endpoint",
         next_step=hint(
@@ -297,13 +299,13 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
         "info",
         "Talos logs `hello failed` because the discovery service is unreachable.",
         "Restore access to the discovery service. KubeSpan and the Talos member list use it to find other nodes. To "
-        "disable the service, set cluster.discovery.registries.service.disabled to true. Do not disable it if you use "
-        "KubeSpan.",
+        "disable the service, set cluster.discovery.registries.service.disabled to true, or remove the "
+        "DiscoveryServiceConfig document. Do not disable it if you use KubeSpan.",
         pattern=r"DiscoveryServiceController.*hello failed|hello failed.*DiscoveryServiceController",
         summary="this node cannot reach the discovery service",
         next_step=hint(
             "The log line shows the address (discovery.talos.dev:443 by default) and the error. Allow traffic to "
-            "that address, or correct cluster.discovery.registries.service.endpoint.",
+            "that address, or correct the endpoint in cluster.discovery.registries.service or DiscoveryServiceConfig.",
             "To list the discovered nodes, run:",
             ShellCommand("talosctl -e {node} -n {node} get members"),
         ),
@@ -497,8 +499,8 @@ def node_not_ready(observation: TalosObservation) -> Iterator[RuleMatch]:
         if any(phrase in reason for phrase in _NO_NETWORK):
             next_step = hint(
                 "No pod network is running on this node. Talos installs flannel by default. If you changed "
-                "cluster.network.cni, you must install a CNI plugin yourself. Check whether the CNI pods exist and "
-                "why they are not running:",
+                "cluster.network.cni or removed KubeFlannelCNIConfig, you must install a CNI plugin yourself. Check "
+                "whether the CNI pods exist and why they are not running:",
                 ShellCommand("kubectl get pods -A -o wide"),
             )
         address = _address_of(observation, name)

@@ -11,7 +11,6 @@ from etcd_dr.domain.members.observation import confirmed_skew_seconds
 from etcd_dr.domain.talos.advice import talosctl
 from etcd_dr.domain.talos.findings import rule
 from etcd_dr.domain.talos.node_state import (
-    SETTLED_STAGES,
     TalosReport,
     is_time_synced,
     items_or_empty,
@@ -39,9 +38,8 @@ def clocks(observation: TalosObservation) -> Iterator[RuleMatch]:
         yield RuleMatch(
             f"the clock skew between the nodes is at least {skew_seconds:.1f} s",
             hint(
-                "Configure the same time servers on all nodes (machine.time.servers), and do not set "
-                "machine.time.disabled. Nodes that run in containers use the host's clock. Then check the time "
-                "status:",
+                "Configure the same time servers on all nodes (machine.time or TimeSyncConfig), and do not disable "
+                "the synchronization. Nodes that run in containers use the host's clock. Then check the time status:",
                 ShellCommand(f"talosctl -e {hosts[0]} -n {','.join(hosts)} get timestatus"),
             ),
             evidence=clock_offsets(readings),
@@ -124,7 +122,7 @@ def machine_stage(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]
     reasons = comma_separated(
         collapse_whitespace(f"{condition.get('name')}: {condition.get('reason')}") for condition in unmet
     )
-    if current_stage and current_stage not in SETTLED_STAGES:
+    if node.will_reboot:
         yield RuleMatch(
             f"the machine is in the {current_stage} stage",
             hint(

@@ -10,9 +10,11 @@ from etcd_dr.domain.findings import FindingCode, Severity
 from etcd_dr.domain.health.faults import FAULTS
 from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.talos.advice import talosctl, wipe_etcd_command
+from etcd_dr.domain.members.urls import url_host_port
+from etcd_dr.domain.talos.advice import talosctl, wipe_etcd_hint
 from etcd_dr.domain.talos.findings import rule
-from etcd_dr.domain.talos.node_state import TalosReport, items_or_empty, mapping_or_empty
+from etcd_dr.domain.talos.logged_peers import connects_to_itself, find_failed_hosts, member_id_on
+from etcd_dr.domain.talos.node_state import TalosReport, items_or_empty, mapping_or_empty, talos_launch
 from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.domain.text import format_count, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
@@ -90,7 +92,7 @@ def members_without_nodes(observation: TalosObservation) -> Iterator[RuleMatch]:
     reachable_host = next((node.host for node in observation.reachable if node.status.is_known), "NODE")
     for member in observation.membership:
         hosts = {urlsplit(url).hostname for url in member.peer_urls}
-        if hosts and not hosts & node_addresses:
+        if hosts and not hosts & node_addresses and member.id not in map(member_id_on, observation.control_planes):
             yield RuleMatch(
                 f"member {_format_member(member)} does not run on any control-plane node",
                 hint(
@@ -114,16 +116,17 @@ def members_without_nodes(observation: TalosObservation) -> Iterator[RuleMatch]:
         "info, warning",
         'The third control-plane node fails to join, or etcd reports "rpc not supported for learner" or "too many '
         'learner members".',
-        "Talos tries to promote a learner only during the first ten minutes after the learner joins. Talos does not "
-        "retry after a reboot (siderolabs/talos#13710). Remove a stuck learner by ID and wipe the node's EPHEMERAL "
-        "partition. The node then rejoins the cluster.",
-        "The learners in EtcdMemberList, and how long their etcd service has been running.",
+        "Talos 1.15 and later keep trying to promote a learner, so find out why it does not catch up. Earlier "
+        "releases try for ten minutes, and not after a reboot (siderolabs/talos#13710). On those releases, remove a "
+        "stuck learner by ID and wipe the etcd data on its node. The node then rejoins the cluster.",
+        "The learners in EtcdMemberList, how long their etcd service has been running, and the last promotion error.",
     )
 )
 def learner(observation: TalosObservation) -> Iterator[RuleMatch]:
     """Report learners on Talos.
 
-    Talos tries to promote a learner only for the first ten minutes after it joins (siderolabs/talos#13710).
+    Before 1.15, Talos tries to promote a learner only for ten minutes (siderolabs/talos#13710). Later releases retry
+    without a limit, and restart the join of an interrupted learner (controllers/etcd/membership.go, reconcileLearner).
     """
     voter = next(
         (node.host for node in observation.reachable if node.status.value and not node.status.value.is_learner), "VOTER"
@@ -137,18 +140,12 @@ def learner(observation: TalosObservation) -> Iterator[RuleMatch]:
         minutes = (observation.taken_at - started[-1]).total_seconds() / 60 if started else None
         is_stuck = minutes is not None and minutes > 11
         next_step = hint(
-            "Talos promotes learners one at a time, within ten minutes of joining. In released Talos versions, each "
-            "promotion takes at least two minutes (siderolabs/talos#14097). Wait for Talos to promote the learner, "
-            "then check again:",
+            "Talos promotes learners one at a time, after they have caught up. On some releases, each promotion takes "
+            "two minutes (siderolabs/talos#14097). Wait for Talos to promote the learner, then check again:",
             ShellCommand("etcd-dr doctor"),
         )
-        if is_stuck:
-            remove = talosctl(voter, "etcd", "remove-member", format_etcd_id(member.id))
-            wipe = wipe_etcd_command(node.host, node.wipe_labels) if node else wipe_etcd_command("NODE")
-            next_step = hint(
-                "Talos will no longer promote this learner. Remove the member, then wipe the etcd data on its node:",
-                ShellCommand(f"{remove} && {wipe}"),
-            )
+        if is_stuck and node is not None:
+            next_step = _stuck_learner_hint(member, node, voter)
         duration_text = f" for {format_count(round(minutes), 'minute')}" if minutes is not None else ""
         yield RuleMatch(
             f"{_format_member(member)} {'has been' if duration_text else 'is'} a learner{duration_text}",
@@ -157,31 +154,66 @@ def learner(observation: TalosObservation) -> Iterator[RuleMatch]:
             evidence={
                 "member_id": format_etcd_id(member.id),
                 "minutes": round(minutes) if minutes is not None else None,
+                "error": (node.membership_error if node else "") or None,
             },
             about=format_etcd_id(member.id),
             severity=Severity.WARNING if is_stuck else Severity.INFO,
         )
 
 
+def _stuck_learner_hint(member: Member, node: TalosReport, voter: str) -> str:
+    release = node.release.major_minor
+    if release is not None and release < (1, 15):
+        return hint(
+            "Talos will no longer promote this learner. Remove the member, then wipe the etcd data on its node:",
+            wipe_etcd_hint(node, after=talosctl(voter, "etcd", "remove-member", format_etcd_id(member.id))),
+        )
+    return hint(
+        "Do not wipe the node. Talos 1.15 and later keep trying to promote a learner. To find out why it does not catch "
+        "up, check that the other members can reach its port 2380, and read its log:",
+        ShellCommand(talosctl(node.host, "logs", "etcd", "--tail", "50")),
+    )
+
+
 @rule.node(*FAULTS[Cause.ADDRESS_CHANGED].codes)
 def address_changed(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     """Report a Talos node whose addresses differ from its member's peer URLs.
 
-    Peer URLs cannot be changed without quorum (siderolabs/talos#12720, #9075).
+    Talos updates the peer URLs only while the member is healthy, which requires quorum (controllers/etcd/
+    advertised_peer.go, siderolabs/talos#12720).
     """
-    status = node.status.value
-    addresses = set(node.advertised_addresses)
-    member = next((member for member in observation.membership if status and member.id == status.member_id), None)
-    if addresses and member is not None and not addresses & {urlsplit(url).hostname for url in member.peer_urls}:
-        yield RuleMatch(
-            "the node's addresses do not match the peer URLs of its etcd member",
-            hint(
-                "Restore the node's previous address. If that is not possible, replace the member while the cluster has "
-                "quorum. If quorum is already lost, plan a recovery:",
-                ShellCommand("etcd-dr restore"),
-            ),
-            evidence={"advertised": comma_separated(sorted(addresses)), "peer_urls": comma_separated(member.peer_urls)},
+    member_id = member_id_on(node)
+    if member_id is None or not node.advertised_addresses:
+        return
+    if observation.membership:
+        peer_urls = [url for member in observation.membership if member.id == member_id for url in member.peer_urls]
+    else:
+        hosts = find_failed_hosts(member_id, observation.control_planes, now=observation.taken_at)
+        peer_urls = list(talos_launch("", sorted(hosts)).peer_urls)
+
+    advertised = comma_separated(node.advertised_addresses)
+    if peer_urls and {url_host_port(url)[0] for url in peer_urls}.isdisjoint(node.advertised_addresses):
+        summary = f"the member is registered with the peer URL {comma_separated(peer_urls)}, but the node now has"
+    elif not observation.membership and connects_to_itself(node, now=observation.taken_at):
+        summary = "the node has taken over the address of another member:"
+    else:
+        return
+    is_serving = node.quorum_read.is_known
+    yield RuleMatch(
+        f"{summary} {advertised}",
+        hint(
+            "Talos updates the peer URL as soon as the member is healthy. Check again in a minute:",
+            ShellCommand("etcd-dr doctor"),
         )
+        if is_serving
+        else hint(
+            "If possible, give the node its previous address again. To keep the new address, run a recovery. It "
+            "replaces the member if the cluster has quorum, and otherwise rebuilds the cluster from the newest data:",
+            ShellCommand("etcd-dr restore"),
+        ),
+        evidence={"advertised": advertised, "peer_urls": comma_separated(peer_urls) or None},
+        severity=Severity.WARNING if observation.has_quorum else Severity.CRITICAL,
+    )
 
 
 def _format_member(member: Member) -> str:

@@ -1,6 +1,9 @@
 """Rules for the etcd service, its settings and its log.
 
-On Talos, etcd is a system service and does not depend on the kubelet.
+On Talos, etcd is a system service and does not depend on the kubelet. Up to Talos 1.14, the service also joins a
+cluster or restores a snapshot, while it is in the Preparing state. Since 1.15, a controller does that first and reports
+it as the membership status. The service is listed only afterward, and its preparation only pulls the image
+(controllers/etcd/membership.go and service.go).
 """
 
 from __future__ import annotations
@@ -27,9 +30,15 @@ from etcd_dr.domain.health.log_causes import (
 )
 from etcd_dr.domain.health.log_times import last_log_time, lines_since
 from etcd_dr.domain.members.observation import to_remote_time
-from etcd_dr.domain.talos.advice import talosctl, wipe_etcd_command
+from etcd_dr.domain.talos.advice import talosctl, wipe_etcd_hint
 from etcd_dr.domain.talos.findings import rule
-from etcd_dr.domain.talos.node_state import RECOVERABLE_STATES, TalosReport, forces_new_cluster
+from etcd_dr.domain.talos.node_state import (
+    ETCD_SETTINGS,
+    RECOVERABLE_STATES,
+    TalosReport,
+    forces_new_cluster,
+    is_time_synced,
+)
 from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.domain.text import collapse_whitespace, join_host_port
 from etcd_dr.hints import ShellCommand, fill_hint, hint
@@ -47,8 +56,8 @@ _LOG_CAUSE_HINTS: Mapping[str, str] = {
         ShellCommand("{reboot}"),
     ),
     "log.certificate_authority": hint(
-        "cluster.etcd.ca must be identical in the machine configuration of all control plane nodes. One node "
-        "has the secrets of another cluster. Compare the issuer on every node:",
+        "All control plane nodes must accept each other's etcd CA (cluster.etcd.ca or EtcdCAConfig). One node has "
+        "the secrets of another cluster, or has missed a rotation of the CA. Compare the issuer on every node:",
         ShellCommand("{ca}"),
     ),
     "log.learner": hint(
@@ -64,15 +73,15 @@ def force_new_cluster(_: TalosObservation, node: TalosReport) -> Iterator[RuleMa
     if forces_new_cluster(node.etcd_spec.value):
         edit = talosctl(node.host, "edit", "machineconfig", "--mode=no-reboot")
         yield RuleMatch(
-            FAULTS[Cause.FORCES_NEW_CLUSTER].summary.format(place="cluster.etcd.extraArgs"),
-            hint("Remove the flag before this node reboots:", ShellCommand(edit)),
+            FAULTS[Cause.FORCES_NEW_CLUSTER].summary.format(place=f"the extraArgs of {ETCD_SETTINGS}"),
+            hint("Remove the flag before etcd restarts:", ShellCommand(edit)),
         )
 
 
 @rule.node(*CAUSES)
 def etcd_log_causes(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     service = node.service("etcd")
-    if service is None or service.is_healthy:
+    if service is None or service.is_healthy or node.membership_phase == "left":
         return
     log: Sequence[str] = (node.etcd_log.value or "").splitlines()
     is_stable = service.state == "Running" and len(service.crashes) < CRASH_LOOP_ATTEMPTS
@@ -110,7 +119,7 @@ def _hint_commands(node: TalosReport) -> dict[str, str]:
 class _PreparationStage(StrEnum):
     """The steps that Talos performs before it starts etcd (services/etcd.go, PreFunc).
 
-    The service state is Preparing during all steps, so only the Talos log distinguishes them.
+    The state does not change between these steps, so only the Talos logs distinguish them.
     """
 
     UNKNOWN = ""
@@ -120,20 +129,27 @@ class _PreparationStage(StrEnum):
     WAITING = "etcd is waiting to join a cluster or to be bootstrapped"
 
 
+_RESTORE_STARTED = "recovering etcd from snapshot"
+_RESTORE_FAILED = "failed to recover etcd from the snapshot"
+_RESTORE_FINISHED = "bootstrapping etcd cluster"
 _PREPARATION_MARKER = "service[etcd](Preparing): Running pre state"
 _STAGE_PHRASES = (
     (_PreparationStage.CANNOT_PULL, "failed to pull image"),
-    (_PreparationStage.RESTORING, "recovering etcd from snapshot"),
+    (_PreparationStage.RESTORING, _RESTORE_STARTED),
     (_PreparationStage.WAITING, "waiting to join the cluster"),
     (_PreparationStage.WAITING, "retrying error"),
 )
 
 
 def _preparation_stage(observation: TalosObservation, node: TalosReport) -> tuple[_PreparationStage, str]:
-    """Return the preparation stage of the Talos etcd service and the matching log line.
+    """Return the step that Talos performs before it starts etcd, and the matching log line.
 
     Talos pulls the kubelet and etcd images concurrently, so lines about the kubelet image are ignored.
     """
+    if node.membership_phase == "joining":
+        _, started, rest = (node.controllers_log.value or "").rpartition(_RESTORE_STARTED)
+        is_restoring = bool(started) and _RESTORE_FAILED not in rest and _RESTORE_FINISHED not in rest
+        return (_PreparationStage.RESTORING if is_restoring else _PreparationStage.WAITING), ""
     _, start_marker, rest = (node.machined_log.value or "").rpartition(_PREPARATION_MARKER)
     log: Sequence[str] = rest.splitlines()
     service = node.service("etcd")
@@ -144,31 +160,34 @@ def _preparation_stage(observation: TalosObservation, node: TalosReport) -> tupl
         )
     for line in reversed(log):
         stage = next((stage for stage, phrase in _STAGE_PHRASES if phrase in line and "/kubelet:" not in line), None)
-        if stage is not None:
+        if stage is _PreparationStage.CANNOT_PULL or (stage is not None and not node.membership_phase):
             return stage, collapse_whitespace(line)
-    return (_PreparationStage.PULLING if start_marker else _PreparationStage.UNKNOWN), ""
+    return (_PreparationStage.PULLING if start_marker or node.membership_phase else _PreparationStage.UNKNOWN), ""
+
+
+def _is_outside_cluster(observation: TalosObservation, node: TalosReport) -> bool:
+    """Return whether the node has not started etcd, and is not about to start it."""
+    if node.membership_phase not in ("", "joining"):
+        return node.membership_phase == "left"
+    if node.membership_phase or node.etcd.state == "Preparing":
+        return _preparation_stage(observation, node)[0] in (_PreparationStage.WAITING, _PreparationStage.UNKNOWN)
+    return node.etcd.state in RECOVERABLE_STATES
 
 
 @rule.cluster(
     FindingCode(
         "etcd.not_bootstrapped",
         "critical",
-        "The etcd service is in the Preparing state on all nodes.",
+        "On all nodes, the etcd service is in the Preparing state. Since Talos 1.15, no node lists the service.",
         "For a new cluster, run `talosctl bootstrap` on exactly one node. For an existing cluster, run a recovery.",
-        "The service state, the Talos log, and whether /var/lib/etcd is empty.",
+        "The service state or the membership phase, the Talos logs, and whether /var/lib/etcd is empty.",
     )
 )
 def not_bootstrapped(observation: TalosObservation) -> Iterator[RuleMatch]:
-    services = [(node, service) for node in observation.control_planes if (service := node.service("etcd")) is not None]
-    is_down_everywhere = all(service.state in RECOVERABLE_STATES for _, service in services)
-    stages = [_preparation_stage(observation, node)[0] for node, service in services if service.state == "Preparing"]
-    if (
-        not services
-        or not is_down_everywhere
-        or any(stage not in (_PreparationStage.WAITING, _PreparationStage.UNKNOWN) for stage in stages)
-    ):
+    if observation.has_uninspected_quorum:
         return
-    if all(node.has_data is False for node, _ in services):
+    nodes = [node for node in observation.control_planes if node.etcd_state or node.services.is_known]
+    if nodes and all(node.has_data is False and _is_outside_cluster(observation, node) for node in nodes):
         yield RuleMatch(
             "etcd is not running and has no data on any node, so the cluster was either wiped or never bootstrapped",
             hint(
@@ -177,7 +196,7 @@ def not_bootstrapped(observation: TalosObservation) -> Iterator[RuleMatch]:
                 "If this is a new cluster, bootstrap exactly one node:",
                 ShellCommand("talosctl bootstrap"),
             ),
-            evidence={"nodes": ", ".join(node.host for node, _ in services)},
+            evidence={"nodes": ", ".join(node.host for node in nodes)},
         )
 
 
@@ -185,10 +204,10 @@ def not_bootstrapped(observation: TalosObservation) -> Iterator[RuleMatch]:
     FindingCode(
         "etcd.restore_failed",
         "critical",
-        "The bootstrap request succeeded, but the etcd service is in the Failed state.",
-        "Talos acknowledges a bootstrap request before it restores the snapshot. If a failed restore leaves data "
-        "behind, the next bootstrap fails with AlreadyExists. Wipe the etcd data before you retry.",
-        "The latest event of the etcd service.",
+        "The bootstrap request succeeded, but etcd does not start.",
+        "Talos acknowledges a bootstrap request before it restores the snapshot. Before Talos 1.15, a failed restore "
+        "can leave data behind, and the next bootstrap fails with AlreadyExists. Wipe that data before you retry.",
+        "The latest event of the etcd service, and the error in the membership status.",
     ),
     FindingCode(
         "etcd.failed",
@@ -198,23 +217,20 @@ def not_bootstrapped(observation: TalosObservation) -> Iterator[RuleMatch]:
         "The latest event of the etcd service.",
     ),
 )
-def service_failed(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
-    service = node.service("etcd")
-    if service is None or service.latest_event is None or service.state != "Failed":
-        return
-    message = service.latest_event.message
+def service_failed(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
+    message = node.etcd.latest_event_message if node.etcd.state == "Failed" else ""
     has_data = bool(node.has_data)
-    if "recovering from the snapshot" in message or "verifying snapshot" in message:
+    if restore_error := _restore_error(observation, node):
         yield RuleMatch(
-            f"the restore failed: {message.partition('pre stage: ')[2] or message}",
+            f"the restore failed: {restore_error}",
             hint(
                 "Talos does not retry the restore. The failed restore left a data directory that blocks the next "
                 "bootstrap. Wipe the etcd data on this node:",
-                ShellCommand(wipe_etcd_command(node.host, node.wipe_labels)),
+                wipe_etcd_hint(node),
                 "Then start again with a verified snapshot:",
                 ShellCommand("etcd-dr restore"),
             )
-            if has_data
+            if has_data and not node.membership_phase  # Since Talos 1.15, any files were there before the restore.
             else hint(
                 "Talos does not retry the restore. Verify the snapshot:",
                 ShellCommand("etcd-dr snapshot verify latest"),
@@ -225,14 +241,27 @@ def service_failed(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch
             code="etcd.restore_failed",
         )
     # Other rules cover a join that timed out after 30 minutes, and a service that was stopped by a bootstrap.
-    elif not any(
+    elif message and not any(
         phrase in message for phrase in ("snapshot", "failed to build initial etcd cluster", "context canceled")
     ):
         yield RuleMatch(
             f"etcd failed: {message}",
-            hint("Check the etcd log:", ShellCommand(talosctl(node.host, "logs", "etcd"))),
+            hint("Check the events of the service:", ShellCommand(talosctl(node.host, "service", "etcd"))),
             code="etcd.failed",
         )
+
+
+def _restore_error(observation: TalosObservation, node: TalosReport) -> str:
+    """Return the reason why the last restore has failed, or an empty string."""
+    if node.membership_error.startswith(_RESTORE_FAILED):
+        if _preparation_stage(observation, node)[0] is _PreparationStage.RESTORING:
+            return ""  # The error of the previous restore stays until the current one has ended.
+        # Talos appends the error of its next attempt to join a cluster.
+        return collapse_whitespace(node.membership_error.removeprefix(f"{_RESTORE_FAILED}: ").partition("; ")[0])
+    message = node.etcd.latest_event_message if node.etcd.state == "Failed" else ""
+    if "recovering from the snapshot" in message or "verifying snapshot" in message:
+        return message.partition("pre stage: ")[2] or message
+    return ""
 
 
 @rule.node(
@@ -261,18 +290,20 @@ def service_failed(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch
 )
 def service_unhealthy(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     service = node.service("etcd")
-    if service is None or service.is_healthy:
+    if service is None or service.is_healthy or node.membership_phase in ("leaving", "left"):
         return
     log = (node.etcd_log.value or "").splitlines()
     crashes = service.crashes
     read_at = to_remote_time(node.clock.value, observation.taken_at)
     if len(crashes) > 1 and (_REMOVED.matching_lines(log, read_at=read_at) or _REMOVED.matches(crashes[-1])):
+        if node.membership_phase in ("joining", "learner"):
+            return  # Talos deletes the data of a removed learner and joins again.
         yield RuleMatch(
             "etcd exits immediately because this member was removed from the cluster",
             hint(
                 "The other members are not affected. Verify that this member's ID is no longer in the member list. "
                 "Then wipe the etcd data on this node:",
-                ShellCommand(wipe_etcd_command(node.host, node.wipe_labels)),
+                wipe_etcd_hint(node),
             ),
             evidence={"crashes": len(crashes)},
             code="etcd.removed",
@@ -281,7 +312,7 @@ def service_unhealthy(observation: TalosObservation, node: TalosReport) -> Itera
         yield RuleMatch(
             f"etcd keeps crashing: {_last_error(log, read_at) or crashes[-1]}",
             hint(
-                "Check the etcd log for signs of invalid cluster.etcd.extraArgs or data from another cluster:",
+                "Check the etcd log for signs of invalid extraArgs or data from another cluster:",
                 ShellCommand(talosctl(node.host, "logs", "etcd", "--tail", "100")),
             ),
             evidence={"crashes": len(crashes)},
@@ -323,16 +354,23 @@ def _last_error(log: Sequence[str], read_at: datetime) -> str:
     FindingCode(
         "etcd.waiting",
         "warning",
-        "The etcd service stays in the Waiting state.",
+        "The etcd service stays in the Waiting state. Since Talos 1.15, the service may not be listed.",
         "Check the condition that the service is waiting for: NTP for `time sync`, the address filter for `etcd "
         "spec`, the node's addresses for `network`, the disks for `volume`, or the container runtime for `cri`.",
-        "The condition in the latest event of the etcd service.",
+        "The condition in the latest event of the etcd service, the membership phase, and the EtcdSpecs resource.",
     )
 )
 def service_waiting(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
-    service = node.service("etcd")
-    message = service.latest_event.message if service is not None and service.latest_event is not None else ""
-    if service is None or service.state != "Waiting" or not message.startswith("Waiting for"):
+    message = _waiting_message(node)
+    if not message.startswith("Waiting for"):
+        if node.lacks_etcd_state:
+            yield RuleMatch(
+                "etcd is not responding, and Talos reports no state for it",
+                hint(
+                    "If the node has just booted, wait a minute. Otherwise, check the controller log:",
+                    ShellCommand(talosctl(node.host, "logs", "controller-runtime", "--tail", "100")),
+                ),
+            )
         return
     runtime = talosctl(node.host, "service", "cri")
     addresses = talosctl(node.host, "get", "addresses")
@@ -341,12 +379,13 @@ def service_waiting(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatc
             "The node's clock is not synchronized. Check NTP:", ShellCommand(talosctl(node.host, "time"))
         ),
         "etcd spec": hint(
-            "No address matches cluster.etcd.advertisedSubnets. Compare that setting with the node's addresses:",
+            f"Either etcd is not configured, or no address matches the subnets in {ETCD_SETTINGS}. Compare "
+            "advertisedSubnets and listenSubnets with the node's addresses:",
             ShellCommand(addresses),
         ),
         "network": hint("The node has no network address yet. Check its addresses:", ShellCommand(addresses)),
         "volume": hint(
-            "A disk is missing or too small. Check the volumes:",
+            "A disk may be missing or too small. Check the volumes:",
             ShellCommand(talosctl(node.host, "get", "volumestatus")),
         ),
         "cri": hint("The container runtime has not started. Check its service:", ShellCommand(runtime)),
@@ -358,6 +397,17 @@ def service_waiting(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatc
             hint("Check the container runtime:", ShellCommand(runtime)),
         ),
     )
+
+
+def _waiting_message(node: TalosReport) -> str:
+    """Return the condition that etcd waits for, in the words of the service even if no service is listed."""
+    if node.lacks_etcd_spec:
+        return "Waiting for etcd spec"
+    if node.membership_phase == "preparing":
+        # The certificates need a synchronized clock (controllers/secrets/etcd.go).
+        is_unsynced = is_time_synced(node.time_status.value) is False
+        return "Waiting for time sync" if is_unsynced else "Waiting for its volume or its certificates"
+    return node.etcd.latest_event_message if node.etcd.state == "Waiting" else ""
 
 
 @rule.node(
@@ -385,6 +435,14 @@ def stuck_preparing(observation: TalosObservation, node: TalosReport) -> Iterato
     """
     service = node.service("etcd")
     stage, line = _preparation_stage(observation, node)
+    if stage is _PreparationStage.RESTORING and node.membership_phase:
+        yield RuleMatch(
+            f"etcd has not started because {stage}",
+            hint("Wait for the restore to finish, then check again:", ShellCommand("etcd-dr doctor")),
+            code="etcd.preparing_long",
+            severity=Severity.INFO,
+        )
+        return
     since = service.latest_event.at if service is not None and service.latest_event is not None else None
     if service is None or since is None or service.state != "Preparing" or stage is _PreparationStage.WAITING:
         return
@@ -395,8 +453,8 @@ def stuck_preparing(observation: TalosObservation, node: TalosReport) -> Iterato
             "etcd cannot start because its image cannot be pulled",
             hint(
                 "Talos retries automatically. The node needs working DNS, a correct clock, and access to the "
-                "registry or to a mirror that has this exact image (machine.registries.mirrors). Check the Talos "
-                "log:",
+                "registry or to a mirror that has this exact image (machine.registries.mirrors or "
+                "RegistryMirrorConfig). Check the Talos log:",
                 ShellCommand(log_command),
             ),
             evidence={"line": line[-300:]},
@@ -424,28 +482,30 @@ def stuck_preparing(observation: TalosObservation, node: TalosReport) -> Iterato
     FindingCode(
         "etcd.not_joined",
         "warning",
-        "The etcd service is running on some nodes but is in the Preparing state on others.",
+        "The etcd service is running on some nodes. On others, it is in the Preparing state or is not listed.",
         "Members join one at a time. If no other member is joining, check for an incorrect cluster endpoint or a "
         "stale member. To find a stale member with the same name, run `talosctl etcd members`.",
-        "The service state, the data directory, and the member list, including learners.",
+        "The service state or the membership status, the data directory, and the member list, including learners.",
     )
 )
 def not_joined(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
-    service = node.service("etcd")
-    if service is None or service.state not in ("Preparing", "Failed") or node.has_data:
+    if node.membership_phase:
+        is_joining = node.membership_phase == "joining"
+        reason = collapse_whitespace(node.membership_error) or "Talos is looking for a member"
+    else:
+        is_joining = node.etcd.state in ("Preparing", "Failed") and not node.has_data
+        reason = node.etcd.latest_event_message or node.etcd.state
+    if not is_joining or not _is_outside_cluster(observation, node):
         return
-    if service.state == "Preparing" and _preparation_stage(observation, node)[0] not in (
-        _PreparationStage.WAITING,
-        _PreparationStage.UNKNOWN,
-    ):
+    is_running_elsewhere = any(
+        other.etcd.state == "Running" for other in observation.control_planes if other is not node
+    )
+    if not is_running_elsewhere and not observation.has_uninspected_quorum:
         return
-    etcd_services = (other.service("etcd") for other in observation.control_planes)
-    if not any(other is not None and other.state == "Running" for other in etcd_services):
-        return
-    learner = next((member for member in observation.membership if member.is_learner), None)
+    learners = (member for member in observation.membership if member.is_learner)
+    learner = next((member for member in learners if observation.node_of(member) is not node), None)
     yield RuleMatch(
-        "etcd has not joined the cluster: "
-        f"{(service.latest_event.message if service.latest_event else '') or service.state}",
+        f"etcd has not joined the cluster: {reason}",
         hint(
             "Members join one at a time, and another member is still a learner. Wait until it is promoted, then "
             "check again:",
@@ -457,5 +517,28 @@ def not_joined(observation: TalosObservation, node: TalosReport) -> Iterator[Rul
             "endpoint is reachable from this node:",
             ShellCommand(talosctl(node.host, "get", "endpoints")),
         ),
-        evidence={"state": service.state, "learner": format_etcd_id(learner.id) if learner else None},
+        evidence={"state": node.etcd_state, "learner": format_etcd_id(learner.id) if learner else None},
     )
+
+
+@rule.node(
+    FindingCode(
+        "etcd.left",
+        "warning",
+        "etcd does not start again after `talosctl etcd leave` or an interrupted reset.",
+        "A node that has left the cluster has deleted its etcd data. It joins again only after a reboot.",
+        "The membership status of Talos 1.15 and later.",
+    )
+)
+def left_cluster(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
+    if node.membership_phase == "left":
+        yield RuleMatch(
+            "the node has left the etcd cluster and deleted its etcd data",
+            hint("If the node should be a member again, reboot it:", ShellCommand(talosctl(node.host, "reboot"))),
+        )
+    elif node.membership_phase == "leaving":
+        error = collapse_whitespace(node.membership_error)
+        yield RuleMatch(
+            f"the node is leaving the etcd cluster{f', but has not succeeded: {error}' if error else ''}",
+            hint("Removing a member requires quorum. Check the members:", ShellCommand("etcd-dr members")),
+        )
