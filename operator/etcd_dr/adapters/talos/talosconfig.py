@@ -4,7 +4,8 @@
   x509.go). OpenSSL does not recognize that label, so it is changed to `PRIVATE KEY`.
 - Omni contexts (`auth.siderov1`) are rejected, because they sign each request instead of using a client certificate.
 - Unlike the Go client, this module never creates an empty ~/.talos/config.
-- Talos certificates have Ed25519 keys. Python's `ssl` module supports them, but grpcio does not (grpc/grpc#24252).
+- Certificates follow the key type of the Talos CA. That is Ed25519 before Talos 1.15, which Python's `ssl` module
+  supports but grpcio does not (grpc/grpc#24252). Later releases generate ECDSA P-384, or ML-DSA with `--with-pqc`.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ import yaml
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, mldsa, rsa
 from cryptography.hazmat.primitives.serialization import (
     Encoding,
     NoEncryption,
@@ -51,6 +52,9 @@ _MAX_BYTES = 4 << 20
 _KEY_HEADER = re.compile(r"-----(BEGIN|END) ED25519 PRIVATE KEY-----")
 _ISSUED_LIFETIME = timedelta(days=7)
 _CLOCK_TOLERANCE = timedelta(days=1)
+_OPENSSL_WITH_ML_DSA = (3, 5)
+_ML_DSA_PUBLIC_KEY = mldsa.MLDSA44PublicKey | mldsa.MLDSA65PublicKey | mldsa.MLDSA87PublicKey
+_ML_DSA_PRIVATE_KEY = mldsa.MLDSA44PrivateKey | mldsa.MLDSA65PrivateKey | mldsa.MLDSA87PrivateKey
 
 
 @dataclass(frozen=True, slots=True)
@@ -253,6 +257,16 @@ def parse_client_identity(context: TalosContext) -> TalosIdentity:
 
 def create_tls_context(context: TalosContext) -> ssl.SSLContext:
     """Create a mutual TLS context without writing the key to disk. Raises ConfigError for invalid credentials."""
+    if ssl.OPENSSL_VERSION_INFO < _OPENSSL_WITH_ML_DSA and _has_ml_dsa_key(context.ca_pem):
+        raise _config_error(
+            context.origin,
+            "the Talos CA has a post-quantum ML-DSA key, which requires OpenSSL 3.5 or later, but this Python uses "
+            f"{ssl.OPENSSL_VERSION}",
+            hint(
+                "Run etcd-dr with a Python that uses OpenSSL 3.5 or later. See:",
+                ShellCommand("etcd-dr docs talos-support/key-types"),
+            ),
+        )
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.minimum_version = ssl.TLSVersion.TLSv1_2
     tls.set_alpn_protocols(["h2"])
@@ -269,6 +283,12 @@ def create_tls_context(context: TalosContext) -> ssl.SSLContext:
             context, "the crt and key fields do not match, or the key type is not supported"
         ) from error
     return tls
+
+
+def _has_ml_dsa_key(certificate_pem: str) -> bool:
+    with contextlib.suppress(ValueError, UnsupportedAlgorithm):  # The caller reports an invalid certificate.
+        return isinstance(x509.load_pem_x509_certificate(certificate_pem.encode()).public_key(), _ML_DSA_PUBLIC_KEY)
+    return False
 
 
 def authority_id(context: TalosContext) -> int:
@@ -305,7 +325,11 @@ def issue_admin_context(authority_pem: str, authority_key_pem: str, *, origin: s
         )
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
         raise _config_error(origin, "machine.ca does not contain a valid certificate and key", next_step) from error
-    if not isinstance(authority_key, ed25519.Ed25519PrivateKey | ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
+    if isinstance(authority_key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
+        digest = hashes.SHA256()
+    elif isinstance(authority_key, ed25519.Ed25519PrivateKey | _ML_DSA_PRIVATE_KEY):
+        digest = None
+    else:
         raise _config_error(origin, "the key type in machine.ca is not supported", next_step)
 
     key = ed25519.Ed25519PrivateKey.generate()
@@ -318,7 +342,7 @@ def issue_admin_context(authority_pem: str, authority_key_pem: str, *, origin: s
         .not_valid_before(now - _CLOCK_TOLERANCE)
         .not_valid_after(now + _ISSUED_LIFETIME)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH]), critical=False)
-        .sign(authority_key, None if isinstance(authority_key, ed25519.Ed25519PrivateKey) else hashes.SHA256())
+        .sign(authority_key, digest)
     )
     return TalosContext(
         name="etcd-dr",
