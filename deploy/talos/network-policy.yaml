@@ -18,6 +18,6 @@ spec:
     - to:
         - ipBlock: {cidr: 10.0.0.0/24} # the control plane nodes
       ports:
-        - {protocol: TCP, port: 50000}
+        - {protocol: TCP, port: 50000} # for direct access to etcd, add 2379
     - ports:
         - {protocol: TCP, port: 443} # the object store

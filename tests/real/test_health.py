@@ -13,6 +13,7 @@ import pytest
 
 from builders.command_line import CommandResult, FakeStream
 from builders.repetition import repeated_statements
+from etcd_dr.adapters import member_probe
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.member_probe import HttpMemberProbe
@@ -196,8 +197,9 @@ def test_quorum_counts_an_unstarted_voter_but_not_a_learner(fresh_cluster: FormC
 
 
 @pytest.mark.suite("integration")
-def test_discovers_the_metrics_url_from_the_etcd_process(fresh_cluster: FormCluster) -> None:
-    """k3s and RKE2 serve no HTTP at the client URL, and serve /metrics only on localhost."""
+@pytest.mark.parametrize("is_local", [pytest.param(True, id="from the process"), pytest.param(False, id="as on Talos")])
+def test_discovers_the_metrics_url(fresh_cluster: FormCluster, monkeypatch: pytest.MonkeyPatch, is_local: bool) -> None:
+    """k3s, RKE2 and Talos serve no HTTP at the client URL. k3s and RKE2 serve /metrics only on localhost."""
     cluster = fresh_cluster(size=1)
     [member] = cluster.members
     http_port, metrics_port = free_ports(2)
@@ -206,8 +208,13 @@ def test_discovers_the_metrics_url_from_the_etcd_process(fresh_cluster: FormClus
         f"--listen-metrics-urls=http://127.0.0.1:{metrics_port}",
     )
     member.stop()
-    member.settings = replace(member.settings, flags=(*member.settings.flags, *urls))
+    member.settings = replace(member.settings, flags=(*member.settings.flags, *(urls if is_local else urls[:1])))
     member.start()
+    if not is_local:
+        monkeypatch.setattr(member_probe, "find_local_http_urls", lambda _: [])
+        monkeypatch.setattr(member_probe, "_CLIENT_PORT", int(cluster.endpoints[0].rpartition(":")[2]))
+        monkeypatch.setattr(member_probe, "_TALOS_HTTP_PORT", http_port)
+        monkeypatch.setattr(member_probe, "_TALOS_HANDSHAKE_SECONDS", 15.0)
 
     report = eventually(
         make_monitor(cluster).run_round,

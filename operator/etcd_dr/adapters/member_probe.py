@@ -42,7 +42,7 @@ from etcd_dr.adapters.member_responses import (
     read_v2_paths,
     read_versions,
 )
-from etcd_dr.adapters.member_routing import resolve_endpoint, resolve_etcd_settings
+from etcd_dr.adapters.member_routing import member_routes, resolve_endpoint, resolve_etcd_settings
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.members.observation import (
     NOT_PROBED,
@@ -64,6 +64,9 @@ _EXPECTED_STATUSES = (200, 503)
 _V2_KEYS_PATH = "/v2/keys/?recursive=true"
 _TOO_LARGE = "too-large"
 _MALFORMED = "http.malformed"
+_CLIENT_PORT = 2379
+_TALOS_HTTP_PORT = 2383
+_TALOS_HANDSHAKE_SECONDS = 1.0  # On other platforms, a firewall may drop the connection.
 T = TypeVar("T")
 
 
@@ -300,11 +303,26 @@ class HttpMemberProbe:
         if probe.metrics.failure_code in ("", ConfigError.code):
             return probe
 
-        for http_url in find_local_http_urls(_parse_http_endpoint(url)):
+        for http_url in self._other_http_urls(url, probe.certificate.value, ends_at=ends_at):
             fallback = self._probe_once(http_url, deadline=max(0.0, ends_at - self._clock.monotonic()))
             if fallback.metrics.is_known:
                 return replace(fallback, certificate=probe.certificate)
         return probe
+
+    def _other_http_urls(self, url: str, certificate: Certificate | None, *, ends_at: float) -> Iterator[str]:
+        """Yield the URLs at which a member whose client port serves only gRPC may serve HTTP.
+
+        Since Talos 1.14, that is port 2383 (internal/pkg/etcd/args.go in the Talos source). The port counts only if it
+        presents the member's certificate, because another etcd could use it on other platforms.
+        """
+        endpoint = _parse_http_endpoint(url)
+        yield from find_local_http_urls(endpoint)
+        if certificate is not None and endpoint.port == _CLIENT_PORT and not member_routes(self._section).is_forwarded:
+            http_url = f"https://{join_host_port(endpoint.host, _TALOS_HTTP_PORT)}"
+            seconds = min(_TALOS_HANDSHAKE_SECONDS, ends_at - self._clock.monotonic())
+            presented = self.certificate(http_url, role=CertificateRole.SERVER, deadline=seconds).value
+            if presented == replace(certificate, source=http_url):
+                yield http_url
 
     def _probe_once(self, url: str, *, deadline: float) -> HttpProbe:
         try:

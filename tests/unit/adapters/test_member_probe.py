@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives import serialization
 
+from etcd_dr.adapters import member_probe
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority, TlsFiles
 from etcd_dr.adapters.member_probe import HttpConnection, HttpMemberProbe
@@ -100,6 +101,25 @@ def test_requests_local_endpoints_before_endpoints_that_need_quorum() -> None:
     assert result.versions.value == StoredVersions("3.5.0", "3.5.0")
     assert result.command_line.value == ("etcd", "--name=m1")
     assert result.health.value == HttpHealth(is_healthy=False, reason="ALARM NOSPACE")
+
+
+@pytest.mark.parametrize(("certificate", "is_read"), [("member", True), ("other", False)])
+def test_http_port_of_talos_is_read_only_if_it_has_the_members_certificate(
+    authority: LocalAuthority, monkeypatch: pytest.MonkeyPatch, certificate: str, is_read: bool
+) -> None:
+    files = {name: authority.issue(name) for name in ("member", "other")}
+    with (
+        listening(lambda _: None, tls=server_tls(files["member"])) as client_port,
+        PageServer(healthy_except(), tls=server_tls(files[certificate])) as server,
+    ):
+        monkeypatch.setattr(member_probe, "_CLIENT_PORT", client_port)
+        monkeypatch.setattr(member_probe, "_TALOS_HTTP_PORT", int(server.url.rpartition(":")[2]))
+        monkeypatch.setattr(member_probe, "_TALOS_HANDSHAKE_SECONDS", LONG_DEADLINE)
+
+        result = make_probe(files["member"]).probe_http(f"https://127.0.0.1:{client_port}", deadline=LONG_DEADLINE)
+
+    assert result.metrics.is_known is is_read
+    assert bool(server.requests) is is_read
 
 
 HUGE_RESPONSE_HEADER = b"HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n"

@@ -333,7 +333,8 @@ def access_denied(_: ClusterCheck, endpoint: EndpointObservation, __: MemberStat
         "info",
         "The members respond, but their /metrics endpoint could not be read. Checks that depend on "
         "metrics were skipped.",
-        "Run the check on the member's host, or set the metrics URL in `health.http_urls`.",
+        "Run the check on the member's host, or set the metrics URL in `health.http_urls`. Talos 1.14 and later "
+        "serve metrics on port 2383, so check that the firewall admits that port.",
     )
 )
 def metrics_unreadable(check: ClusterCheck) -> Iterator[RuleMatch]:
