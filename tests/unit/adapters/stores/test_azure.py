@@ -9,12 +9,14 @@ from contextlib import ExitStack, closing
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
+from functools import partialmethod
 from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 from azure.core.credentials import AccessTokenInfo
 from azure.identity import CertificateCredential
+from azure.storage.blob import ContainerClient
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import rsa
@@ -324,6 +326,25 @@ def test_listing_follows_the_marker_of_an_empty_page(service: BlobService, open_
     service.responses = [listing(blob_entry("a"), next_marker="2"), listing(next_marker="3"), listing(blob_entry("b"))]
 
     assert [entry.key for entry in open_store().list("")] == ["a", "b"]
+
+
+def test_listings_request_xml_if_the_sdk_defaults_to_arrow(
+    service: BlobService, open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Arrow is the default since azure-storage-blob 12.32. With a container SAS, the probe also lists blobs."""
+    for name in ("list_blobs", "walk_blobs"):
+        method = partialmethod(getattr(ContainerClient, name), response_format="arrow")
+        monkeypatch.setattr(ContainerClient, name, method)
+    denied = failure(403, "AuthorizationPermissionMismatch")
+    service.responses = [listing(blob_entry("a")), listing(), denied, listing(), denied]
+    store = open_store()
+
+    assert [entry.key for entry in store.list("")] == ["a"]
+    assert list(store.list_folders("")) == []
+    assert not store.guarantees().can_write
+
+    formats = [request.headers["Accept"] for request in service.requests if "comp=list" in request.path]
+    assert formats == ["application/xml"] * 3
 
 
 def test_unfinished_upload_needs_only_a_creation_time(service: BlobService, open_store: OpenStore) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import PurePosixPath
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from azure.storage.blob import BlobPrefix, BlobProperties, ContainerProperties
 
@@ -43,7 +43,8 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import OnOmitted, PresignedUrl, StoreEntry, StoreGuarantees, UnfinishedUpload
 from etcd_dr.ports.signatures import NO_SIGNATURES, Signatures
 
-_PAGE_SIZE = 1000
+# Since 12.32, the SDK's default format is Apache Arrow, which needs a newer REST API than `container.API_VERSION`.
+_LIST_OPTIONS: dict[str, Any] = {"response_format": "xml", "results_per_page": 1000}
 _EntryT = TypeVar("_EntryT")
 
 
@@ -273,13 +274,13 @@ class AzureObjectStore:
 
     def _list_folder_names(self, prefix: str, *include: str) -> Iterator[str]:
         with self._container.client("list", validate_folder(prefix, store=self.url())) as client:
-            entries = client.walk_blobs(prefix or None, include=list(include) or None, results_per_page=_PAGE_SIZE)
+            entries = client.walk_blobs(prefix or None, include=list(include) or None, **_LIST_OPTIONS)
             folders = [entry.name[len(prefix) : -1] for entry in entries if isinstance(entry, BlobPrefix)]
         yield from filter(is_valid_segment, dict.fromkeys(folders))
 
     def _list_files(self, prefix: str, *include: str) -> Iterator[BlobProperties]:
         with self._container.client("list", validate_prefix(prefix, store=self.url())) as client:
-            for blob in client.list_blobs(prefix or None, include=["metadata", *include], results_per_page=_PAGE_SIZE):
+            for blob in client.list_blobs(prefix or None, include=["metadata", *include], **_LIST_OPTIONS):
                 if not (is_directory(blob) or blob.name.endswith("/")):
                     yield blob
 
@@ -290,7 +291,7 @@ class AzureObjectStore:
         except StoreDenied:
             # A container SAS cannot read the container's properties. A listing shows whether the credentials are valid.
             with self._container.client("list", self._prefix) as client:
-                next(client.list_blobs(key), None)
+                next(client.list_blobs(key, **_LIST_OPTIONS), None)
             properties = None
 
         def describe() -> tuple[bool, str]:
