@@ -12,12 +12,16 @@ import tempfile
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
 from xml.etree import ElementTree
 
 from .process import ToolError, log
 from .suite_passes import PASSES_FILE, Batch, Inputs, Pass, PassRecords, split_into_batches
 from .suites import PROJECT, Suite, parse_suite, read_suites
+
+# A run that continues past midnight keeps its date, so that it does not invalidate its own passes.
+_START_DATE = datetime.now(UTC).date()
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +130,8 @@ def _format_minutes(seconds: int) -> str:
 
 
 def _read_inputs() -> Inputs:
-    return Inputs(PROJECT, {name: value for name, value in os.environ.items() if name != "ETCD_DR_TEST_REQUIRE_TOOLS"})
+    environ = {name: value for name, value in os.environ.items() if name != "ETCD_DR_TEST_REQUIRE_TOOLS"}
+    return Inputs(PROJECT, environ, _START_DATE)
 
 
 def _collect(suites: Sequence[Suite]) -> list[Batch]:

@@ -5,7 +5,8 @@ A pass is stored with a digest of its inputs:
 - the IDs of the tests, the Python version, the architecture and the environment variables that configure the tests;
 - the content of every file that Git does not ignore, except for `inputs.only_if_read` in tests/suites.toml;
 - the content of the files that the run has read (observed_reads.py);
-- the names of all files except test files, because a test can list a directory or check that a file exists.
+- the names of all files except test files, because a test can list a directory or check that a file exists;
+- the date, for the suites in `inputs.depends_on_date`.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ import re
 import tempfile
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
+from datetime import date
 from fnmatch import fnmatchcase
 from pathlib import Path
 
@@ -61,7 +63,8 @@ def split_into_batches(suite: Suite, test_ids: Sequence[str]) -> list[Batch]:
 class Inputs:
     """The state of a checkout and of the environment at one time, including uncommitted changes."""
 
-    def __init__(self, checkout: Path, environ: Mapping[str, str]) -> None:
+    def __init__(self, checkout: Path, environ: Mapping[str, str], today: date) -> None:
+        self._today = today
         self.file_hashes = _hash_files(checkout)
         self._code_blocks = {
             path + CODE_BLOCKS_SUFFIX: CODE_BLOCK.findall((checkout / path).read_text("utf-8"))
@@ -87,6 +90,8 @@ class Inputs:
             contents = {path: value for path, value in self.file_hashes.items() if suite.always_depends_on(path)}
             names = [path for path in self.file_hashes if not fnmatchcase(path, "tests/*/test_*.py")]
             machine = [platform.python_version(), platform.machine(), self._variables]
+            if suite.depends_on_date:
+                machine.append(self._today.isoformat())
             self._suite_digests[suite] = _digest([machine, contents, names])
         return self._suite_digests[suite]
 

@@ -14,12 +14,13 @@ QUICK = "quick"
 
 @dataclass(frozen=True, slots=True)
 class Suite:
-    """A named set of tests. `tools` are names from tools/requirements.py, and the other fields are path patterns."""
+    """A named set of tests. `tools` are names from tools/requirements.py, and the inputs are path patterns."""
 
     name: str
     tools: tuple[str, ...]
     inputs_if_read: tuple[str, ...]
     additional_inputs: tuple[str, ...]
+    depends_on_date: bool
 
     @property
     def has_nodes(self) -> bool:
@@ -34,7 +35,13 @@ def read_suites() -> dict[str, Suite]:
     document = tomllib.loads((PROJECT / "tests" / "suites.toml").read_text("utf-8"))
     inputs = document["inputs"]
     return {
-        name: Suite(name, tuple(tools), tuple(inputs["only_if_read"]), tuple(inputs["always"].get(name, ())))
+        name: Suite(
+            name,
+            tuple(tools),
+            inputs_if_read=tuple(inputs["only_if_read"]),
+            additional_inputs=tuple(inputs["always"].get(name, ())),
+            depends_on_date=name in inputs["depends_on_date"],
+        )
         for name, tools in document["suites"].items()
     }
 

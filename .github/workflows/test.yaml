@@ -37,6 +37,7 @@ jobs:
       - run: make test
 
   # A push or a pull request runs the merge gate. The weekly run and a manual run have one job for each suite.
+  # That includes newest-dependencies, whose result depends on the day and which the gate therefore omits.
   select:
     name: Select the suites
     runs-on: ubuntu-24.04

@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections.abc import Callable
+from datetime import date, timedelta
 from pathlib import Path
 
 import pytest
@@ -31,6 +32,7 @@ class Checkout:
         self.directory = directory / "checkout"
         self.skipped: dict[str, list[str]] = {}
         self.environ: dict[str, str] = {}
+        self.today = date(2026, 9, 1)
         self.test_ids = {
             "quick": ["tests/unit/test_rule.py::test_a"],
             "stores": ["tests/real/test_s3.py::test_a"],
@@ -58,7 +60,7 @@ class Checkout:
         return PassRecords(self.directory)
 
     def inputs(self) -> Inputs:
-        return Inputs(self.directory, self.environ)
+        return Inputs(self.directory, self.environ, self.today)
 
     def batches(self) -> list[Batch]:
         suites = read_suites()
@@ -73,7 +75,8 @@ class Checkout:
 
         def run_batch(batch: Batch) -> Observations | None:
             names.append(batch.name)
-            return Observations(READS[batch.name], self.skipped.get(batch.name, [])) if passes(batch.name) else None
+            reads = READS.get(batch.name, set())
+            return Observations(reads, self.skipped.get(batch.name, [])) if passes(batch.name) else None
 
         run_remaining(self.batches(), self.records, read_inputs=self.inputs, run_batch=run_batch)
         return names
@@ -127,6 +130,16 @@ def test_pass_does_not_apply_to_another_kubernetes_version(checkout: Checkout) -
     checkout.environ["ETCD_DR_TEST_KUBERNETES"] = "1.29"
 
     assert checkout.run() == EVERYTHING
+
+
+def test_only_the_pass_with_the_newest_dependencies_expires_on_the_next_day(checkout: Checkout) -> None:
+    checkout.test_ids["newest-dependencies"] = ["tests/real/test_newest.py::test_a"]
+    checkout.run()
+    assert checkout.run() == []
+
+    checkout.today += timedelta(days=1)
+
+    assert checkout.run() == ["newest-dependencies"]
 
 
 def test_committed_passes_apply_in_another_clone(checkout: Checkout, tmp_path: Path) -> None:

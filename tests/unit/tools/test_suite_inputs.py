@@ -77,6 +77,12 @@ def test_suites_that_run_the_docs_command_depend_on_the_manual() -> None:
     assert [suite for suite in suites if not is_always_an_input(PROJECT / "docs" / "index.md", suite)] == []
 
 
+def test_merge_gate_runs_no_suite_that_depends_on_the_date() -> None:
+    (names,) = re.findall(r"^suites='(.+)'$", (PROJECT / ".ci" / "run").read_text("utf-8"), re.MULTILINE)
+
+    assert [name for name in names.split() if SUITES[name].depends_on_date] == []
+
+
 def test_no_other_command_reads_the_pages_of_the_manual() -> None:
     package = PROJECT / "operator" / "etcd_dr"
     # The kit contains docs/moment.py, which is always an input.
