@@ -6,14 +6,15 @@ from collections.abc import Mapping
 
 import pytest
 
-from builders.planning_result import PlanningResult
+from builders.planning_result import PlanningResult, changes_before_start
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus, UserDeclaration
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
+from etcd_dr.domain.recovery.plan import extract_plan_facts
 from etcd_dr.domain.talos.maintenance import ADDRESSES
 from etcd_dr.domain.talos.node_state import DATA_DIRECTORY, DATABASE_FILE, ETCD_SPEC
-from etcd_dr.domain.talos.steps import TalosWipe
+from etcd_dr.domain.talos.steps import TalosCompareConfigs, TalosWipe
 from etcd_dr.errors import EtcdError, UsageError
 from fakes.talos import FakeFleet, FakeTalosNode
 from model.talos_observation import TalosHarness
@@ -94,6 +95,15 @@ def test_rebuilds_from_the_newest_member_if_all_nodes_moved(hosts: dict[str, str
     assert {step.node for step in result.steps(TalosWipe)} == set(hosts.values())
 
 
+def test_plan_checks_that_the_joining_nodes_do_not_depend_on_an_old_address() -> None:
+    cluster = MovedCluster("stopped", "stopped")
+    cluster.move(ALL_MOVED)
+
+    [comparison] = cluster.assess().steps(TalosCompareConfigs)
+
+    assert comparison.lost_addresses == ("10.0.0.1", "10.0.0.2")
+
+
 @pytest.mark.parametrize("state", ["stopped", "partitioned"])
 def test_rebuilds_whether_the_moved_members_have_failed_or_respond(state: str) -> None:
     cluster = MovedCluster("stopped", "stopped", state)
@@ -123,6 +133,28 @@ def test_rebuilds_if_a_running_member_at_its_old_address_has_not_brought_quorum_
     cluster.wait_for_quorum()
 
     assert_rebuilds_without_loss(cluster.assess(), source="cp1")
+
+
+def test_node_that_joined_after_the_snapshot_counts_as_a_voter_if_its_database_is_unreadable() -> None:
+    cluster = MovedCluster("stopped")
+    cluster.nodes["cp2"] = MovedCluster("stopped", "stopped").nodes["cp2"]
+    cluster.move({})
+    cluster.nodes["cp2"].fail("Read", EtcdError("the request failed"))
+
+    assert [member.node for member in cluster.assess().assessment.voters] == ["10.0.0.1", "10.0.0.2"]
+
+
+def test_saved_plan_notices_a_member_that_has_joined_since() -> None:
+    planned = MovedCluster("stopped", "stopped")
+    planned.move(ALL_MOVED)
+    later = MovedCluster("stopped", "stopped", "powered off")
+    del later.nodes["cp3"]
+    later.move(ALL_MOVED)
+    plan = planned.assess().plan
+
+    changes = changes_before_start(plan, extract_plan_facts(later.assess().assessment))
+
+    assert "a member at https://10.0.0.3:2380 has joined the cluster" in changes
 
 
 def test_cluster_that_merely_lacks_quorum_has_no_changed_address() -> None:

@@ -13,7 +13,7 @@ from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.talos.advice import talosctl, wipe_etcd_hint
 from etcd_dr.domain.talos.findings import rule
-from etcd_dr.domain.talos.logged_peers import connects_to_itself, find_failed_hosts, member_id_on
+from etcd_dr.domain.talos.logged_peers import connects_to_itself, find_expected_hosts, member_id_on
 from etcd_dr.domain.talos.node_state import TalosReport, items_or_empty, mapping_or_empty, talos_launch
 from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.domain.text import format_count, singular_or_plural
@@ -188,7 +188,7 @@ def address_changed(observation: TalosObservation, node: TalosReport) -> Iterato
     if observation.membership:
         peer_urls = [url for member in observation.membership if member.id == member_id for url in member.peer_urls]
     else:
-        hosts = find_failed_hosts(member_id, observation.control_planes, now=observation.taken_at)
+        hosts = find_expected_hosts(member_id, observation.control_planes, now=observation.taken_at)
         peer_urls = list(talos_launch("", sorted(hosts)).peer_urls)
 
     advertised = comma_separated(node.advertised_addresses)

@@ -17,7 +17,7 @@ _UNREACHABLE_CAUSES = {"talos.unreachable", "talos.tls", "talos.role"} | {
 }
 _SUPERSEDED_BY: Mapping[str, Collection[str]] = {
     "member.unreachable": _UNREACHABLE_CAUSES | {"etcd.ghost"},
-    "endpoint.unreachable": _UNREACHABLE_CAUSES,
+    "endpoint.unreachable": _UNREACHABLE_CAUSES | {"etcd.readdressed"},
     "access.local_fault": ("talos.tls",),
     "access.denied": ("talos.role",),
     "quorum.lost": ("etcd.not_bootstrapped",),

@@ -14,7 +14,7 @@ from etcd_dr.domain.talos.node_state import TalosReport
 from fakes.talos_observations import ETCD_UNRESPONSIVE, NOW, etcd_service, node, observe_talos
 
 
-def log_line(message: str, *, age_seconds: int = 5, **fields: str) -> str:
+def log_line(message: str, *, age_seconds: int = 5, **fields: object) -> str:
     fields = {name.replace("_", "-"): value for name, value in fields.items()}
     time = (NOW - timedelta(seconds=age_seconds)).strftime("%Y-%m-%dT%H:%M:%S.000000Z")
     return json.dumps({"level": "warn", "ts": time, "msg": message, **fields}, separators=(",", ":"))
@@ -58,6 +58,18 @@ def test_names_the_address_at_which_the_others_look_for_a_member(old_host: str) 
 )
 def test_lack_of_quorum_is_not_a_changed_address(lines: list[str], hosts: list[str]) -> None:
     assert address_findings(waiting_node(1, *lines), waiting_node(2, hosts=hosts)) == {}
+
+
+@pytest.mark.parametrize(
+    ("first", "last", "expected"), [("10.0.0.2", "[fd00::2]", ["10.0.0.2:50000"]), ("10.9.0.2", "10.0.0.2", [])]
+)
+def test_uses_the_last_peer_url_that_a_starting_member_has_logged(first: str, last: str, expected: list[str]) -> None:
+    added = log_line("added remote peer", remote_peer_id="2", remote_peer_urls=[f"https://{first}:2380"])
+    updated = log_line(
+        "updated remote peer", updated_remote_peer_id="2", updated_remote_peer_urls=[f"https://{last}:2380"]
+    )
+
+    assert list(address_findings(waiting_node(1, added, updated), waiting_node(2))) == expected
 
 
 def test_names_the_old_address_if_another_member_has_it_now() -> None:
