@@ -61,4 +61,6 @@ def check_step_order(plan: Plan) -> None:
         assert max(phases(*CHECKS) + safety_snapshots) < min(changes), "a check follows an irreversible change"
     if installations := phases(TalosApplyConfig):
         assert max(phases(*CHECKS - {TalosCopyData})) < min(installations), "a check follows an installation"
-        assert all(max(installations) < wipe for wipe in phases(TalosLeave, TalosWipe)), "an installation follows a wipe"
+        assert all(max(installations) < wipe for wipe in phases(TalosLeave, TalosWipe)), (
+            "an installation follows a wipe"
+        )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +35,11 @@ class Site:
         environment["HOME"] = str(self.directory)
         options = ("--store", self.store, "--identity", self.key, LONG_TIMEOUT_FLAG)
         return self.cli(*arguments, *options, stdin=stdin, environment=environment)
+
+    @cached_property
+    def access(self) -> tuple[str, Path]:
+        """The option for an admin talosconfig."""
+        return "--talosconfig", self.simulator.talosconfig("access")
 
     def back_up(self, *, role: str = "os:admin") -> None:
         self.simulator.put(b"/kept", SAVED_VALUE)

@@ -204,7 +204,7 @@ def test_rebuilds_from_a_copy_of_the_surviving_member(talos_simulator: StartSimu
     plan = harness.plan()
     result = harness.run_plan()
     assert plan["chosen"]["way"] == "rebuild"
-    assert step_values(plan, "talos-wipe", "labels") == [["EPHEMERAL", "ETCD"]]
+    assert step_values(plan, "talos-wipe", "labels") == [["ETCD"]]
     assert any("permanently deletes" in effect["effect"] for effect in plan["chosen"]["effects"])
     assert result.status == 0, result.err
     assert harness.is_recovered()

@@ -288,7 +288,9 @@ def test_bootstrap_fails_if_talos_never_becomes_ready(runner: TalosRunner, boots
     assert runner.cp1.calls.count("EtcdRecover") == 1
 
 
-def test_bootstrap_waits_for_the_clock_because_talos_says_so(runner: TalosRunner, bootstrap_step: TalosBootstrap) -> None:
+def test_bootstrap_waits_for_the_clock_because_talos_says_so(
+    runner: TalosRunner, bootstrap_step: TalosBootstrap
+) -> None:
     runner.cp1.publish(talos.TIME_STATUS, "node", {"synced": False})
     runner.call_later(10, lambda: runner.cp1.publish(talos.TIME_STATUS, "node", {"synced": True}))
 

@@ -364,9 +364,9 @@ def _with_consents(
     if position.progress.state is not RecoveryState.IN_PROGRESS:
         return ports
     risks = session.platform_checks.find_risks(position, lambda: ports)
-    ask = partial(prompter.ask_to_accept, complete_commands=session.complete_commands)
+    confirm = partial(prompter.confirm_risk, complete_commands=session.complete_commands)
     try:
-        return replace(ports, consents=obtain_consents(risks, position, ask=ask, warn=session.warn))
+        return replace(ports, consents=obtain_consents(session, risks, position, confirm=confirm))
     except Cancelled:
         resume = hint("To continue, run:", ShellCommand(f"etcd-dr recover resume {position.plan.recovery_id}"))
         raise Cancelled("the recovery was not resumed, and is still unfinished", next_step=resume) from None

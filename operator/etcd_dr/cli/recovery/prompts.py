@@ -88,10 +88,11 @@ class Prompter:
                 f"The input does not match. Nothing was changed. Type '{expected}' to continue, or q to quit."
             )
 
-    def ask_to_accept(self, risk: Risk, *, complete_commands: Callable[[str], str]) -> bool:
+    def confirm_risk(self, risk: Risk, *, complete_commands: Callable[[str], str]) -> None:
         text = complete_commands(hint(f"{risk.summary}.", risk.details))
         draw(self.screen, "", hint_block(text, label="Confirmation required: "))
-        return self.choose(risk.question, ("yes", "no"), default="no") == "yes"
+        if self.choose(risk.question, ("yes", "no"), default="no") != "yes":
+            raise self._cancellation_error()
 
     def confirm_manual_step(self, step: ManualStep) -> bool:
         draw(self.screen, "", (f"Manual step required{f' on {step.node}' if step.node else ''}:", "strong"))

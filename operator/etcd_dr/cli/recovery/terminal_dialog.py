@@ -222,8 +222,8 @@ class TerminalDialog:
     def ask_to_discard_v2_keys(self) -> bool:
         return self._prompter.choose("Discard the keys of the v2 API?", ("yes", "no"), default="no") == "yes"
 
-    def ask_to_accept(self, risk: Risk) -> bool:
-        return self._prompter.ask_to_accept(risk, complete_commands=self._session.complete_commands)
+    def confirm_risk(self, risk: Risk) -> None:
+        self._prompter.confirm_risk(risk, complete_commands=self._session.complete_commands)
 
     def confirm_flags(self, candidate: Candidate) -> None:
         reasons = [reason for reason in candidate.because if reason not in self._shown]

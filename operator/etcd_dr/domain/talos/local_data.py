@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import posixpath
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from etcd_dr.domain.objects.body import ObjectField
@@ -88,7 +88,7 @@ def consent_to_erase(node: str, path: str) -> str:
 def local_data_risk(owners_by_node: Mapping[str, Mapping[str, str]]) -> Risk:
     """`owners_by_node` has the result of `describe_owners` for each path that holds files."""
     places = [(node, path, owner) for node, owners in owners_by_node.items() for path, owner in owners.items()]
-    lines: Sequence[str] = [
+    lines = [
         escape_unprintable(f"- {owner or 'files without a known claim'} on {node}, in {path}")
         for node, path, owner in places
     ]
@@ -97,8 +97,9 @@ def local_data_risk(owners_by_node: Mapping[str, Mapping[str, str]]) -> Risk:
         summary=f"wiping the EPHEMERAL partition on {', '.join(owners_by_node)} permanently deletes the files of "
         f"{format_count(len(places), 'local volume')}",
         details=hint(
+            "No etcd snapshot contains the files of these volumes:",
             *lines,
-            "No etcd snapshot contains these files. To keep them, stop their applications and copy them first:",
+            "To keep the files, stop their applications and copy each path first:",
             ShellCommand("talosctl -e NODE -n NODE copy PATH NEW-DIRECTORY"),
         ),
         question="Permanently delete these local volumes?",

@@ -70,7 +70,9 @@ def restore_cluster(
         consents = _accept_risks(selection.session, plan, request, dialog)
         plan = _obtain_consent(session, plan, checked, request, dialog)
         unless_confirmed.pop_all()
-        return _execute(selection.session, plan, checked, request, dialog, consents=consents, on_start=unless_started.pop_all)
+        return _execute(
+            selection.session, plan, checked, request, dialog, consents=consents, on_start=unless_started.pop_all
+        )
 
 
 def _obtain_consent(
@@ -97,8 +99,8 @@ def _accept_risks(
     session: RecoverySession, plan: Plan, request: RestoreRequest, dialog: RecoveryDialog
 ) -> frozenset[str]:
     position = RecoveryPosition(plan, JournalProgress.of(()))
-    ask = dialog.ask_to_accept if request.is_interactive else None
-    return obtain_consents(_find_risks(session, plan), position, ask=ask, warn=session.warn)
+    confirm = dialog.confirm_risk if request.is_interactive else None
+    return obtain_consents(session, _find_risks(session, plan), position, confirm=confirm)
 
 
 def _obtain_v2_consent(plan: Plan, request: RestoreRequest, dialog: RecoveryDialog) -> None:

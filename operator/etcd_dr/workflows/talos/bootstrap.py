@@ -34,7 +34,7 @@ from etcd_dr.workflows.talos.node_steps import (
     reboot_and_wait,
 )
 from etcd_dr.workflows.talos.untested_release import manual_procedure
-from etcd_dr.workflows.talos.wiping import has_restore_leftover, reset_and_wait
+from etcd_dr.workflows.talos.wiping import has_leftover, reset_and_wait
 
 _MAX_BOOTSTRAP_ATTEMPTS = 4
 _CHUNK_BYTES = 256 << 10
@@ -121,7 +121,7 @@ def _read_state(name: str, execution: RecoveryExecution) -> _BootstrapState:
     talos = inspect_talos_node(execution, name)
     if not talos.has_data and not talos.is_empty:
         raise ConditionNotMet(f"{name}: the data directory is not available yet ({talos.etcd_summary})")
-    if has_restore_leftover(talos):
+    if has_leftover(talos):
         return _BootstrapState.NEEDS_WIPE
     if talos.membership_phase and (_restore_failure(talos) or talos.has_stopped_joining):
         return _BootstrapState.NEEDS_REBOOT
@@ -244,7 +244,7 @@ def _check_restored(step: TalosBootstrap, execution: RecoveryExecution, *, boot:
             next_step=hint(
                 "Fix the reported problem, such as a full disk, an incompatible etcd version or a problem with the "
                 "etcd image. Then resume the recovery to retry the restore.",
-                "It first wipes the partition with the partially restored data." if has_restore_leftover(talos) else "",
+                "It first wipes the partition with the partially restored data." if has_leftover(talos) else "",
             ),
             context={"service_state": talos.etcd.state, "service_text": failure},
         )

@@ -8,14 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Container, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from urllib.parse import urlsplit
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import Member, format_etcd_id
 from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.recovery.execution.journal import StepFacts
-from etcd_dr.domain.talos.advice import talosctl, wipe_etcd_command
+from etcd_dr.domain.talos.advice import talosctl, wipe_etcd_hint
 from etcd_dr.domain.talos.methods import REPLACE_CONTAINER
+from etcd_dr.domain.talos.node_state import TalosReport
 from etcd_dr.domain.talos.steps import TalosAwaitMembers
 from etcd_dr.errors import EtcdError, NodeFault
 from etcd_dr.hints import ShellCommand, hint
@@ -148,7 +150,7 @@ def _wipe_hint(name: str, execution: RecoveryExecution, *, reference_node: str) 
     try:
         talos = inspect_talos_node(execution, reference_node)
     except EtcdError:
-        return hint("Then wipe the member's node:", ShellCommand(wipe_etcd_command(name)))
+        talos = TalosReport(name)
     if talos.release.is_container:
         return f"Then {REPLACE_CONTAINER}."
-    return hint("Then wipe the member's node:", ShellCommand(wipe_etcd_command(name, talos.wipe_labels)))
+    return hint("Then wipe the member's node:", wipe_etcd_hint(replace(talos, address=name)))

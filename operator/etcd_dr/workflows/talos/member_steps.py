@@ -11,7 +11,7 @@ from functools import partial
 
 from etcd_dr.domain.cluster import NEARLY_FULL_RATIO, Alarm
 from etcd_dr.domain.recovery.execution.journal import StepFacts
-from etcd_dr.domain.talos.node_state import ETCD_SPEC, etcd_quota_bytes
+from etcd_dr.domain.talos.node_state import ETCD_SETTINGS, ETCD_SPEC, etcd_quota_bytes
 from etcd_dr.domain.talos.steps import TalosCompactHistory, TalosDefragmentMember, TalosDisarmAlarms, TalosRemoveMember
 from etcd_dr.domain.text import singular_or_plural
 from etcd_dr.errors import AccessDenied, VerificationFailed
@@ -84,8 +84,8 @@ def _check_quota(step: TalosDisarmAlarms, execution: RecoveryExecution) -> None:
                 "would raise the alarm again",
                 subject=name,
                 next_step=hint(
-                    "To increase the quota, set cluster.etcd.extraArgs.quota-backend-bytes and reboot the nodes one "
-                    "at a time:",
+                    f"To increase the quota, set quota-backend-bytes in the extraArgs of {ETCD_SETTINGS}, on one node "
+                    "at a time. Before Talos 1.15, also reboot each node:",
                     ShellCommand(f"talosctl -n {name} edit machineconfig"),
                     "After you increase the quota, resume the recovery:",
                     ShellCommand(f"etcd-dr recover resume {execution.recovery_id}"),

@@ -46,7 +46,8 @@ def observe_wiped_node(step: TalosWipe, execution: RecoveryExecution) -> StepFac
             return _State.WAITING
         if talos.has_data and talos.etcd.state == "Running":
             # Stopping now leaves the old cluster serving, which the next wipes would end.
-            return _State.UNKNOWN if was_unknown else _State.JOINED
+            is_known = talos.membership_phase in ("learner", "member") and not was_unknown
+            return _State.JOINED if is_known else _State.UNKNOWN
         is_starting = talos.launch is None or bool(talos.etcd.state) or talos.membership_phase == "preparing"
         was_unknown |= talos.is_empty and not is_starting
         raise ConditionNotMet(f"{step.node}: {talos.etcd_summary}")

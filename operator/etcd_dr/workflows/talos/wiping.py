@@ -44,9 +44,15 @@ _LEAVE_SECONDS = 60.0
 """How long a refusal to leave is retried. It covers an election, and Talos' health check, which runs every 20 s."""
 
 
-def has_restore_leftover(talos: TalosReport) -> bool:
-    """Return whether a failed restore has left data. Since Talos 1.15, it does not (membership.go, restoreSnapshot)."""
-    return bool(talos.has_data) and has_failed(talos) and not talos.membership_phase
+def has_leftover(talos: TalosReport) -> bool:
+    """Return whether the node has useless files that make Talos reject a bootstrap.
+
+    Before Talos 1.15, a failed restore leaves them. Since then, Talos removes those, but an interrupted learner keeps
+    its files until it reaches a cluster (membership.go, restoreSnapshot and resolveLearnerMarker).
+    """
+    if talos.membership_phase:
+        return talos.membership_phase == "joining" and talos.can_leave
+    return bool(talos.has_data) and has_failed(talos)
 
 
 def inspect_before_wipe(execution: RecoveryExecution, name: str) -> TalosReport:
@@ -71,7 +77,7 @@ def find_wipe_risks(
     bootstrapped = [step.node for step in position.pending if isinstance(step, TalosBootstrap)]
     wipes = [step for step in execution.plan.steps if isinstance(step, TalosWipe)]
     if position.has_installed_data:
-        leftovers = [talos for name in bootstrapped if has_restore_leftover(talos := inspect(execution, name))]
+        leftovers = [talos for name in bootstrapped if has_leftover(talos := inspect(execution, name))]
         return find_local_data_risks(leftovers, execution)
     if execution.plan.expected is None:
         wipes = [step for step in wipes if step in position.pending and not _has_rejoined(step, execution)]

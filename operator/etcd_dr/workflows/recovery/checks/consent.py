@@ -7,24 +7,25 @@ from collections.abc import Callable, Sequence
 from etcd_dr.domain.recovery.checks.risks import Risk, raise_unless_ignored
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.hints import hint
+from etcd_dr.workflows.recovery.session import RecoverySession
 
 
 def obtain_consents(
+    session: RecoverySession,
     risks: Sequence[Risk],
     position: RecoveryPosition,
     *,
-    ask: Callable[[Risk], bool] | None,
-    warn: Callable[[str], None],
+    confirm: Callable[[Risk], None] | None,
 ) -> frozenset[str]:
-    """Return the value for `RecoveryPorts.consents`. Raises CheckFailed unless every risk is accepted or ignored."""
+    """Return the value for `RecoveryPorts.consents`. Without `confirm`, a risk raises CheckFailed."""
     consents: set[str] = set()
     for risk in risks:
         if risk.code in position.plan.ignored_checks:
-            warn(hint(f"{risk.summary} (accepted with --ignore-check {risk.code})", risk.details))
-        elif ask is None:
+            warning = hint(f"{risk.summary} (accepted with --ignore-check {risk.code})", risk.details)
+            session.warn(session.complete_commands(warning))
+        elif confirm is None:
             raise_unless_ignored(risks, position)
-        elif ask(risk):
-            consents |= risk.consents
         else:
-            raise_unless_ignored([risk], position)
+            confirm(risk)
+            consents |= risk.consents
     return frozenset(consents)
