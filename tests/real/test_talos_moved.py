@@ -5,11 +5,12 @@ scenarios/planning/test_talos_moved.py covers the other combinations of addresse
 
 from __future__ import annotations
 
+import subprocess
 from pathlib import Path
 
 import pytest
 
-from real.peers.talos import TalosSimulator
+from real.peers.talos import Machine, TalosSimulator
 from real.talos_harness import StartSimulator, TalosHarness
 
 pytestmark = pytest.mark.suite("talos")
@@ -29,6 +30,15 @@ def exchange_addresses(simulator: TalosSimulator) -> None:
     simulator.power_off(first)
     simulator.move(second, first_address)
     simulator.move(first, second_address)
+
+
+def make_leader(simulator: TalosSimulator, machine: Machine) -> None:
+    member = next(member for member in simulator.members() if member.name == machine.hostname)
+    tls = simulator.etcd_tls
+    endpoints = ",".join(other.node.client_url for other in simulator.machines if other.is_on)
+    options = (f"--endpoints={endpoints}", f"--cacert={tls.ca}", f"--cert={tls.certificate}", f"--key={tls.key}")
+    command = [str(simulator.settings.binaries.etcdctl), *options, "move-leader", f"{member.ID:x}"]
+    subprocess.run(command, check=True, capture_output=True, timeout=60)
 
 
 @pytest.mark.parametrize(("release", "nodes", "exchanges"), [("1.15.0", 3, False), ("1.14.9", 2, True)])
@@ -57,18 +67,24 @@ def test_rebuilds_the_cluster_at_its_new_addresses_without_loss(
     assert {member.peerURLs[0] for member in simulator.members()} == {m.node.peer_url for m in simulator.machines}
 
 
-def test_nodes_that_reach_one_member_at_its_old_address_need_no_recovery(
+def test_replaces_a_moved_member_that_cannot_reach_the_moved_leader(
     talos_simulator: StartSimulator, tmp_path: Path
 ) -> None:
+    """The second node needs no recovery. The third node has missed its move, so neither of the two finds the other."""
     simulator = talos_simulator(release="1.15.0")
+    _, second, third = simulator.machines
     harness = TalosHarness(simulator, tmp_path)
     harness.save_snapshot()
-    for machine in simulator.machines[1:]:
-        simulator.move(machine)
-    harness.cluster["talos"]["nodes"] = simulator.addresses
+    simulator.power_off(third)
+    simulator.move(second)
     simulator.wait_until_healthy()
+    make_leader(simulator, second)
+    simulator.move(third)
+    harness.cluster["talos"]["nodes"] = simulator.addresses
 
-    candidates = harness("recover", "assess", "-o", "json").document["candidates"]
+    plan = harness.plan()
+    result = harness.run_plan()
 
-    assert candidates[0]["way"] == "nothing"
+    assert (plan["chosen"]["way"], plan["chosen"]["target"]) == ("replace", third.hostname)
+    assert result.status == 0, result.err
     assert harness.is_recovered()
