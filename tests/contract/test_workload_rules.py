@@ -30,6 +30,8 @@ from builders.workloads import (
 )
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.nodes.node_objects import CONTROL_PLANE_LABEL, MachineName
+from etcd_dr.domain.objects.stored import read_object
+from etcd_dr.domain.talos.local_data import LocalVolume, parse_local_volume
 from etcd_dr.domain.workloads.analysis import AnalysisOptions, RecordSelector, analyze
 from etcd_dr.domain.workloads.impact import EffectCode
 from etcd_dr.domain.workloads.states import ComparedRecords
@@ -123,6 +125,22 @@ def test_ordinary_activity_has_no_effect_and_no_line(restore):
     assert restore.writes == {}
     assert summary_lines(restore.impact) == []
     assert restore.impact.other_changes == {"configmaps": 1, "deployments": 1}
+
+
+@pytest.mark.parametrize("kind", ["hostPath", "local"])
+def test_reads_the_path_claim_and_node_of_a_local_volume(restore, kind):
+    term = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["cp1"]}]}
+    spec = {
+        kind: {"path": "/var/mnt/db/"},
+        "claimRef": {"namespace": "shop", "name": "data"},
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
+    }
+    document = make("PersistentVolume", "disk", spec=spec)
+    record = restore._records([document], ())[key_of(document)]
+
+    parsed = parse_local_volume(read_object(record.key, record.value))
+
+    assert parsed == LocalVolume("/var/mnt/db", "claim shop/data", ("cp1",))
 
 
 # Volumes and deletions

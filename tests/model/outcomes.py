@@ -13,6 +13,7 @@ from etcd_dr.domain.talos.steps import (
     TalosAwaitMembers,
     TalosBootstrap,
     TalosCopyData,
+    TalosLeave,
     TalosReboot,
     TalosWipe,
 )
@@ -83,8 +84,11 @@ def _check_wipes(plan: Plan, world: World, receivers: frozenset[str]) -> None:
     wiped = _nodes(plan, TalosWipe)
     with_data = {name for name, machine in world.machines.items() if machine.log is not None}
     announced = {MACHINE_NAMES[effect.node] for effect in plan.chosen.effects if "wipe the" in effect.effect}
+    leaving = {MACHINE_NAMES[effect.node] for effect in plan.chosen.effects if "leave the cluster" in effect.effect}
+    assert _nodes(plan, TalosLeave) == leaving, "the steps and the description disagree on who leaves"
+    assert not leaving or world.serving_data is not None, "a member cannot leave without quorum"
     assert receivers & with_data <= wiped, "a new member keeps its old data"
-    assert wiped <= receivers & announced, "a wipe is needless or not announced"
+    assert wiped <= receivers & (announced | leaving), "a wipe is needless or not announced"
     assert wiped & with_data <= _nodes(plan, TalosCopyData), "data is wiped without a copy"
     assert _nodes(plan, TalosApplyConfig) == receivers & world.blank_machines
     if _nodes(plan, TalosBootstrap) and world.serving_data is not None:

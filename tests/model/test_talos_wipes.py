@@ -157,7 +157,7 @@ def test_plan_succeeds_and_keeps_a_copy_of_the_wiped_data(shape: Shape, tmp_path
     outcome = cluster.run(shape.plan(cluster))
 
     assert outcome.state is RecoveryState.FINISHED
-    assert cluster.nodes_that_received("Reset") == databases.keys()
+    assert cluster.nodes_that_received("Reset", "EtcdLeaveCluster") == databases.keys()
     for name, contents in databases.items():
         assert [copy.read_bytes() for copy in tmp_path.rglob(f"{ADDRESSES[name]}/snap/db")] == contents
 
@@ -192,7 +192,7 @@ def test_doomed_plan_wipes_nothing(shape: Shape, condition: Condition, node: str
         cluster.run(plan)
 
     assert isinstance(raised.value.__cause__, EtcdDrError), "a step must reject the plan, and not crash"
-    assert not cluster.nodes_that_received("Reset", "Bootstrap", "EtcdRemoveMemberByID")
+    assert not cluster.nodes_that_received("Reset", "EtcdLeaveCluster", "Bootstrap", "EtcdRemoveMemberByID")
 
 
 @pytest.mark.parametrize("title", ["restore", "rebuild", "replacement"])
@@ -206,7 +206,7 @@ def test_plan_does_not_adapt_to_an_unsuitable_node(title: str, condition: Condit
     with pytest.raises(EtcdDrError):
         cluster.run(SHAPES[title].plan(cluster))
 
-    assert not cluster.nodes_that_received("Reset", "Bootstrap", "EtcdRemoveMemberByID")
+    assert not cluster.nodes_that_received("Reset", "EtcdLeaveCluster", "Bootstrap", "EtcdRemoveMemberByID")
 
 
 def test_every_talos_step_is_classified() -> None:

@@ -52,7 +52,6 @@ TUTORIAL = Tutorial(
     "recover",
 )
 NEEDS_REAL_TALOS = {
-    "write patch from 1.14": "",
     "create namespace": "",
     "install chart": TUTORIAL.commands["install chart"].replace("helm install", "helm template"),
     "check service account": "",
@@ -74,12 +73,16 @@ def workstation(
     return workstation
 
 
-def adapt(script: str, addresses: list[str]) -> str:
-    """Return a script of the tutorial with the simulator's values, and without the commands that need real Talos."""
-    for name, substitute in NEEDS_REAL_TALOS.items():
+def adapt(script: str, addresses: dict[str, str], *, omitted: str) -> str:
+    """Return a script of the tutorial with the simulator's values, and without the commands that need real Talos.
+
+    `addresses` maps the examples to the simulator's addresses. The nodes of the other examples are left out.
+    """
+    for name, substitute in {**NEEDS_REAL_TALOS, omitted: ""}.items():
         script = script.replace(TUTORIAL.commands[name], substitute)
-    replacements = dict(zip((*EXAMPLE_ADDRESSES, *EXAMPLE_NEW_ADDRESSES), addresses, strict=True))
-    script = re.sub(r"10(\.\d){3}", lambda example: replacements[example[0]], script)
+    for example in {*EXAMPLE_ADDRESSES, *EXAMPLE_NEW_ADDRESSES} - addresses.keys():
+        script = re.sub(rf"(, ?| --new-node cp\d=){re.escape(example)}", "", script)
+    script = re.sub(r"10(\.\d){3}", lambda example: addresses[example[0]], script)
     return script.replace("--new-node cp", "--new-node talos-")
 
 
@@ -111,11 +114,19 @@ def back_up_and_prune_as_the_pod(workstation: Workstation, simulator: TalosSimul
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.parametrize(("release", "nodes"), [("1.15.0", 3), ("1.15.0", 1), ("1.13.9", 1)])
 def test_reader_recovers_from_the_loss_of_all_machines_after_retention(
-    talos_simulator: StartSimulator, workstation: Workstation, kube_apiserver_program: Path, tmp_path: Path
+    talos_simulator: StartSimulator,
+    workstation: Workstation,
+    kube_apiserver_program: Path,
+    tmp_path: Path,
+    release: str,
+    nodes: int,
 ) -> None:
-    simulator = talos_simulator()
-    addresses = [*simulator.addresses, *(simulator.new_address() for _ in EXAMPLE_NEW_ADDRESSES)]
+    simulator = talos_simulator(release=release, nodes=nodes)
+    new_addresses = {example: simulator.new_address() for example in EXAMPLE_NEW_ADDRESSES[:nodes]}
+    addresses = dict(zip(EXAMPLE_ADDRESSES, simulator.addresses, strict=False)) | new_addresses
+    has_documents = simulator.settings.generates_documents
     shutil.copy(simulator.generate_talosconfig(), workstation.home / "talosconfig")
     api_server = partial(NodeApiserver, program=kube_apiserver_program)
     with api_server(tmp_path / "old", node=simulator.machines[0].node) as server, server.client() as api:
@@ -124,22 +135,28 @@ def test_reader_recovers_from_the_loss_of_all_machines_after_retention(
 
     def lose_everything_but_the_key():
         simulator.destroy(*simulator.machines)
-        for address in addresses[3:]:
+        for address in new_addresses.values():
             simulator.add_blank_machine(address)
         workstation.run("find . -mindepth 1 -maxdepth 1 ! -name bin ! -name etcd-dr.key -exec rm -r {} +")
 
     def run(script):
         if TUTORIAL.commands["recover"] in script:
             script = f"{script.rstrip()} --yes"  # The reader confirms the plan.
-        output = workstation.run(adapt(script, addresses))
+        if TUTORIAL.commands["apply patch"] in script and has_documents:  # talosctl 1.12 cannot parse them.
+            for machine in simulator.machines:
+                simulator.patch_config(machine, (workstation.home / "api-access.yaml").read_text())
+            return ""
+        other_patch = "write patch up to 1.13" if has_documents else "write patch from 1.14"
+        output = workstation.run(adapt(script, addresses, omitted=other_patch))
         return output.replace("talos-", "cp")  # the tutorial's members are named cp1 to cp3
 
     run_operator = partial(back_up_and_prune_as_the_pod, workstation, simulator)
-    TUTORIAL.follow(run, before={"drill": run_operator, "recover": lose_everything_but_the_key})
+    absent = [f"cp{number}" for number in range(nodes + 1, 4)]
+    TUTORIAL.follow(run, before={"drill": run_operator, "recover": lose_everything_but_the_key}, absent=absent)
 
-    assert [simulator.get(b"/written", machine=machine) for machine in simulator.machines] == [b"newest"] * 3
+    assert [simulator.get(b"/written", machine=machine) for machine in simulator.machines] == [b"newest"] * nodes
     assert all("os:etcd:backup" in machine.node.machine_config for machine in simulator.machines)
-    with api_server(tmp_path / "new", node=simulator.machines[2].node) as server, server.client() as api:
+    with api_server(tmp_path / "new", node=simulator.machines[-1].node) as server, server.client() as api:
         assert CoreV1Api(api).read_namespaced_secret("db", "default") == secret
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 
 from real.doc_blocks import code_blocks
@@ -34,11 +34,14 @@ class Tutorial:
         self.commands = dict(zip(names, blocks, strict=True))
         self._outputs = code_blocks(page, "text")
 
-    def follow(self, run: Callable[[str], str], *, before: Mapping[str, Callable[[], object]]) -> None:
+    def follow(
+        self, run: Callable[[str], str], *, before: Mapping[str, Callable[[], object]], absent: Collection[str] = ()
+    ) -> None:
         """Run every block in order, and check that each documented output was printed by one of the blocks.
 
         `run` returns the output of a script, and fails if the script fails. `before` maps the name of a block to a
-        manual step that the text describes, such as waiting.
+        manual step that the text describes, such as waiting. Documented lines that start with a name in `absent` are
+        not expected.
         """
         assert before.keys() <= self.commands.keys()
         exports: list[str] = []  # the reader runs all blocks in the same shell
@@ -49,7 +52,11 @@ class Tutorial:
             printed.append(run("\n".join(["exec 2>&1", *exports, block])))
             exports += [line for line in block.splitlines() if line.startswith("export ")]
         print(*printed, sep="\n")
-        mismatches = [min((missing_lines(output, text) for text in printed), key=len) for output in self._outputs]
+        outputs = [
+            "\n".join(line for line in text.splitlines() if not line.startswith(tuple(absent)))
+            for text in self._outputs
+        ]
+        mismatches = [min((missing_lines(output, text) for text in printed), key=len) for output in outputs]
         assert not any(mismatches), f"the tutorial shows lines that no command printed: {mismatches}"
 
     def real_restore(self) -> str:

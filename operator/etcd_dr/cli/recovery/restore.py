@@ -57,8 +57,8 @@ def restore(invocation: Invocation, options: RestoreOptions) -> int:
 
     To undo a kubeadm upgrade, specify the last snapshot before it, --allow-data-loss and --match-snapshot-version.
 
-    On Talos, a restore copies the etcd data from the nodes to this machine, and then wipes the nodes. The wipe cannot
-    be undone.
+    On Talos, a restore copies the etcd data from the nodes to this machine, and then erases it on the nodes, which
+    cannot be undone. It asks separately before it erases local volumes, and --yes then stops.
 
     To continue an interrupted restore, run `etcd-dr recover resume`. To undo it, run `etcd-dr recover abort`.
 
