@@ -44,7 +44,7 @@ def stall_in_installation(site: Site, blank: BlankMachine, *, replaces: str, nod
 
 @pytest.mark.suite("integration")
 def test_restores_all_machines_at_new_addresses(start_site: StartSite) -> None:
-    site = start_site()
+    site = start_site(release="1.14.9")
     site.back_up()
     configs = [machine.node.machine_config.encode() for machine in site.simulator.machines]
     site.lose_everything()
@@ -71,7 +71,7 @@ def test_restores_all_machines_at_new_addresses(start_site: StartSite) -> None:
 @pytest.mark.parametrize("keeps_address", [False, True], ids=["new address", "old address"])
 def test_replaces_a_minority_without_losing_data(start_site: StartSite, keeps_address: bool) -> None:
     """Running the command again does not touch the machine that has joined."""
-    site = start_site()
+    site = start_site(release="1.15.0")
     site.back_up()
     site.simulator.put(b"/newer", b"than the snapshot")
     lost = site.simulator.machines[1]
@@ -280,7 +280,7 @@ def test_survivor_is_wiped_only_after_the_installer_and_the_firewall_are_correct
 
 def test_uses_the_files_of_the_user_if_no_configuration_is_stored(start_site: StartSite) -> None:
     """The directory has the layout of talhelper. Files that were generated from new secrets are refused."""
-    site = start_site(nodes=1)
+    site = start_site(nodes=1, release="1.15.0")
     simulator = site.simulator
     write_kubernetes_data(simulator)
     site.back_up(role="os:etcd:backup")
@@ -402,7 +402,7 @@ def test_resumes_after_being_killed_in_every_step(start_site: StartSite, monkeyp
 
 
 def test_failed_installation_leaves_the_survivor_intact_and_can_be_resumed(start_site: StartSite) -> None:
-    site = start_site(nodes=2)
+    site = start_site(nodes=2, release="1.15.0")
     site.back_up()
     site.simulator.put(b"/newer", b"than the snapshot")
     survivor, lost = site.simulator.machines

@@ -41,8 +41,9 @@ def step_values(plan: dict[str, Any], kind: str, field: str) -> list[Any]:
 
 
 @pytest.mark.suite("quick")
-def test_restores_a_single_node_from_a_snapshot(talos_simulator: StartSimulator, tmp_path: Path) -> None:
-    harness = TalosHarness(talos_simulator(nodes=1), tmp_path)
+@pytest.mark.parametrize("release", ["1.14.9", "1.15.0"])
+def test_restores_a_single_node_from_a_snapshot(talos_simulator: StartSimulator, tmp_path: Path, release: str) -> None:
+    harness = TalosHarness(talos_simulator(nodes=1, release=release), tmp_path)
     harness.save_snapshot()
     harness.wipe()
 
@@ -62,7 +63,7 @@ def test_restores_three_nodes_from_a_snapshot(
     talos_simulator: StartSimulator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A powered-off node blocks the restore. `--assume-lost` is not suggested if a missing etcdutl blocks it too."""
-    simulator = talos_simulator()
+    simulator = talos_simulator(release="1.15.0")
     harness = TalosHarness(simulator, tmp_path)
     harness.save_snapshot()
     simulator.power_off(simulator.machines[2])
@@ -182,8 +183,31 @@ def test_restore_rejects_a_healthy_cluster_and_can_continue_after_failures(
     assert harness.is_recovered()
 
 
+def test_failed_restore_on_1_15_shows_its_reason_and_is_resumed_without_a_wipe(
+    talos_simulator: StartSimulator, tmp_path: Path
+) -> None:
+    simulator = talos_simulator(nodes=1, release="1.15.0")
+    harness = TalosHarness(simulator, tmp_path)
+    [machine] = simulator.machines
+    harness.save_snapshot()
+    harness.wipe()
+    rows = simulator.add_user_volume(machine, "db") / "rows"
+    rows.touch()
+    machine.faults.restore_fails_with = "no space left on device"
+
+    harness.plan()
+    failed = harness.run_plan()
+    machine.faults.restore_fails_with = None
+    result = harness.resume()
+
+    assert "no space left on device" in failed.error["message"]
+    assert result.status == 0, result.err
+    assert harness.is_recovered()
+    assert rows.exists()
+
+
 def test_rebuilds_from_a_copy_of_the_surviving_member(talos_simulator: StartSimulator, tmp_path: Path) -> None:
-    """Writes after the last snapshot are kept. Since Talos 1.14, etcd can have its own partition, which is also wiped.
+    """Writes after the last snapshot are kept. Since Talos 1.14, etcd can have its own partition, which alone is wiped.
 
     A second recovery uses a similar revision bump, although the Talos API does not report the survivor's revision.
     """
@@ -205,7 +229,7 @@ def test_rebuilds_from_a_copy_of_the_surviving_member(talos_simulator: StartSimu
     result = harness.run_plan()
     assert plan["chosen"]["way"] == "rebuild"
     assert step_values(plan, "talos-wipe", "labels") == [["ETCD"]]
-    assert any("permanently deletes" in effect["effect"] for effect in plan["chosen"]["effects"])
+    assert any("wipe the ETCD partition" in effect["effect"] for effect in plan["chosen"]["effects"])
     assert result.status == 0, result.err
     assert harness.is_recovered()
     assert simulator.get(b"/newer") == b"than the snapshot"
@@ -222,7 +246,7 @@ def test_rebuilds_from_a_copy_of_the_surviving_member(talos_simulator: StartSimu
 
 def test_rebuilds_from_a_survivor_whose_etcd_is_down(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """etcd-dr downloads the database file, verifies every page, and appends the checksum that Talos requires."""
-    simulator = talos_simulator()
+    simulator = talos_simulator(release="1.15.0")
     harness = TalosHarness(simulator, tmp_path)
     survivor, *lost = simulator.machines
     harness.save_snapshot()
@@ -285,7 +309,7 @@ def _wait_for_step(harness: TalosHarness, kind: str) -> None:
 
 def test_replaces_a_lost_member_while_the_cluster_has_quorum(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """The old member ID is removed through another node. The wiped node then joins automatically."""
-    simulator = talos_simulator()
+    simulator = talos_simulator(release="1.15.0")
     harness = TalosHarness(simulator, tmp_path)
     harness.save_snapshot()
     lost = simulator.machines[2]
@@ -311,9 +335,10 @@ def test_replaces_a_lost_member_while_the_cluster_has_quorum(talos_simulator: St
     assert new_ids[lost.hostname] != old_ids[lost.hostname]
 
 
-def test_replaces_a_stuck_learner_on_request(talos_simulator: StartSimulator, tmp_path: Path) -> None:
+@pytest.mark.parametrize("release", ["1.14.9", "1.15.0"])
+def test_replaces_a_stuck_learner_on_request(talos_simulator: StartSimulator, tmp_path: Path, release: str) -> None:
     """The Talos API cannot promote a learner, so the recovery removes it, wipes its node and lets it rejoin."""
-    simulator = talos_simulator()
+    simulator = talos_simulator(release=release)
     harness = TalosHarness(simulator, tmp_path)
     harness.save_snapshot()
     stuck = simulator.machines[2]
@@ -333,7 +358,7 @@ def test_replaces_a_stuck_learner_on_request(talos_simulator: StartSimulator, tm
 
 def test_reboots_a_node_whose_etcd_hangs(talos_simulator: StartSimulator, tmp_path: Path) -> None:
     """The Talos API cannot restart etcd. A reboot restarts it without changing the data."""
-    simulator = talos_simulator(nodes=1)
+    simulator = talos_simulator(nodes=1, release="1.15.0")
     harness = TalosHarness(simulator, tmp_path)
     harness.save_snapshot()
     [machine] = simulator.machines
@@ -376,7 +401,7 @@ def test_force_new_cluster_and_a_worker_node_block_a_recovery(talos_simulator: S
     harness.wipe(simulator.machines[0])
 
     assert rejected.status != 0
-    assert "cluster.etcd.extraArgs" in rejected.err
+    assert "extraArgs of cluster.etcd" in rejected.err
     assert f"{simulator.addresses[1]} is a worker" in candidates(harness)["restore"]["obstacle"]
 
 
@@ -384,7 +409,7 @@ def test_nospace_repair_requires_the_operator_role_and_etcd_access(
     talos_simulator: StartSimulator, tmp_path: Path
 ) -> None:
     """The Talos API cannot compact. The alarm is not disarmed if the next write would raise it again."""
-    simulator = talos_simulator(nodes=1, etcd_flags=("--quota-backend-bytes=2000000",))
+    simulator = talos_simulator(nodes=1, release="1.15.0", etcd_flags=("--quota-backend-bytes=2000000",))
     harness = TalosHarness(simulator, tmp_path)
     harness.save_snapshot()
     with pytest.raises(GRPCError, match="space exceeded"):
@@ -433,7 +458,7 @@ async def _write_history(machine: Machine) -> None:
 )
 def test_resumes_a_recovery_that_was_killed(talos_simulator: StartSimulator, tmp_path: Path, kind: str) -> None:
     """The journal and the state of the nodes are enough to resume from any step."""
-    simulator = talos_simulator()
+    simulator = talos_simulator(release="1.15.0" if kind in ("talos-wipe", "talos-bootstrap") else "1.14.9")
     harness = TalosHarness(simulator, tmp_path)
     harness.save_snapshot()
     harness.wipe(simulator.machines[1], simulator.machines[2])
