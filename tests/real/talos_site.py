@@ -30,11 +30,14 @@ class Site:
         assert self.cli("config", "keygen", "--to", self.key).status == 0
 
     def __call__(self, *arguments: object, stdin: str | None = None) -> CommandResult:
-        tools = Path(self.simulator.settings.binaries.etcdutl or "").parent
-        environment = {"ETCD_DR_TOOLS__DIRECTORIES": f'["{tools}"]', "ETCD_DR_STATE_DIR": str(self.state)}
-        environment["HOME"] = str(self.directory)
         options = ("--store", self.store, "--identity", self.key, LONG_TIMEOUT_FLAG)
-        return self.cli(*arguments, *options, stdin=stdin, environment=environment)
+        return self.cli(*arguments, *options, stdin=stdin, environment=self.environment)
+
+    @property
+    def environment(self) -> dict[str, str]:
+        tools = Path(self.simulator.settings.binaries.etcdutl or "").parent
+        state = {"ETCD_DR_STATE_DIR": str(self.state), "HOME": str(self.directory)}
+        return {"ETCD_DR_TOOLS__DIRECTORIES": f'["{tools}"]', **state}
 
     @cached_property
     def access(self) -> tuple[str, Path]:

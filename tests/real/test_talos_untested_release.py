@@ -32,11 +32,11 @@ def impatient(site: Site) -> tuple[object, ...]:
 
 
 def follow_talos_procedure(site: Site, advice: str) -> None:
-    """Run the printed commands up to the bootstrap."""
-    for command in hint_commands(advice):
+    """Run the printed commands up to the bootstrap, in the site's directory."""
+    for command in " && ".join(hint_commands(advice)).split(" && "):
         program, *arguments = shlex.split(command)
-        if "download" in arguments:
-            result = site(*arguments[: arguments.index("--to")], "--to", site.directory / "verified.db")
+        if arguments[0] == "snapshot":
+            result = site.cli(*arguments, environment=site.environment)
             assert result.status == 0, result.err
         elif program == "talosctl":
             if "bootstrap" in arguments:
@@ -59,7 +59,8 @@ def test_recovery_that_wipes_nothing_proceeds(talos_simulator, tmp_path):
     assert site.simulator.get(b"/kept") == SAVED_VALUE
 
 
-def test_only_node_is_not_wiped_and_the_printed_procedure_restores_it(talos_simulator, tmp_path):
+def test_only_node_is_not_wiped_and_the_printed_procedure_restores_it(talos_simulator, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
     site = future_site(talos_simulator, tmp_path, nodes=1)
 
     error = site.restore(*ROLLBACK, *site.access).error
@@ -71,6 +72,22 @@ def test_only_node_is_not_wiped_and_the_printed_procedure_restores_it(talos_simu
     follow_talos_procedure(site, error["next_step"])
 
     assert site.simulator.get(b"/kept") == SAVED_VALUE
+
+
+def test_printed_procedure_for_a_rebuild_keeps_the_newest_writes(talos_simulator, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    site = future_site(talos_simulator, tmp_path, nodes=2)
+    _, lost = site.simulator.machines
+    site.simulator.put(b"/later", b"records that the first write is committed")
+    site.simulator.power_off(lost)
+    site.simulator.lose_data(lost)
+    site.simulator.wait_until_waiting(lost)
+    site.save_plan("--method", "rebuild", *site.access)
+
+    error = site("recover", "run", "--plan", "plan.json", *site.access, "--yes", "-o", "json").error
+    follow_talos_procedure(site, error["next_step"])
+
+    assert site.simulator.get(b"/kept", machine=lost) == b"a mistake"
 
 
 def test_refused_bootstrap_leaves_a_verified_file_for_talosctl(talos_simulator, tmp_path):
@@ -97,7 +114,7 @@ def test_release_that_behaves_like_a_known_one_needs_no_consent(talos_simulator,
 
 
 @pytest.mark.parametrize("nodes", [2, 3])
-def test_unknown_state_stops_the_wipes_until_the_user_consents(talos_simulator, tmp_path, nodes):
+def test_unknown_state_stops_the_wipes_until_the_user_decides(talos_simulator, tmp_path, nodes):
     site = future_site(talos_simulator, tmp_path, nodes=nodes, changes_empty_state=True)
     machines = site.simulator.machines
     boot_ids = {machine.boot_id for machine in machines}
@@ -109,8 +126,12 @@ def test_unknown_state_stops_the_wipes_until_the_user_consents(talos_simulator, 
     assert "bootstrap --recover-from=" in stopped["next_step"]
     assert sum(machine.boot_id not in boot_ids for machine in machines) == 1
 
-    result = site("recover", "resume", *impatient(site), stdin="default\nyes\n")
+    if nodes == 3:  # The first node has rejoined, and the old cluster still has quorum.
+        site.simulator.wait_until_healthy()
+        follow_talos_procedure(site, site("recover", "resume", *impatient(site), "-o", "json").error["next_step"])
+    else:
+        result = site("recover", "resume", *impatient(site), stdin="default\nyes\n")
+        assert result.status == 0, result.err
 
-    assert result.status == 0, result.err
     site.assert_serves(b"/kept", members=nodes)
     assert site.simulator.get(b"/kept") == SAVED_VALUE

@@ -7,6 +7,9 @@ from pathlib import Path
 import pytest
 
 from builders.workloads import SYSTEM_NAMESPACES, entry, make
+from etcd_dr.adapters.talos.node import GrpclibTalosNode
+from etcd_dr.errors import MemberTimeout
+from etcd_dr.workflows.talos import wiping
 from real.peers.talos import Machine
 from real.talos_harness import SAVED_VALUE
 from real.talos_site import Site
@@ -116,6 +119,34 @@ def test_resume_asks_again_for_a_volume_that_is_newer_than_the_consent(talos_sim
 
     assert confirmed.status == 0, confirmed.err
     assert site.simulator.get(b"/kept") == SAVED_VALUE
+
+
+@pytest.mark.parametrize("action", ["resume", "abort"])
+def test_failed_leave_costs_no_volume_and_no_member(talos_simulator, tmp_path, monkeypatch, action):
+    monkeypatch.setattr(wiping, "_LEAVE_SECONDS", 5.0)
+    site = backed_up_site(talos_simulator, tmp_path)
+    machines = site.simulator.machines
+    files = [add_volume(site, machine, f"data-db-{number}") for number, machine in enumerate(machines[:2])]
+    plan = site.save_plan("--snapshot", *ROLLBACK, *site.access)
+    _, second = (step["node"] for step in plan["steps"] if step["kind"] == "talos-leave")
+    leave_cluster = GrpclibTalosNode.leave_cluster
+
+    def fail_on_second(node, *, deadline):
+        if node.address.startswith(f"{second}:"):
+            raise MemberTimeout("EtcdLeaveCluster request timed out")
+        leave_cluster(node, deadline=deadline)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(GrpclibTalosNode, "leave_cluster", fail_on_second)
+        stopped = site("recover", "run", "--plan", tmp_path / "plan.json", *site.access, "--yes", "-o", "json")
+    result = site("recover", action, *site.access, "--yes")
+
+    assert "let the member try again" in stopped.error["next_step"]
+    assert result.status == 0, result.err
+    site.simulator.wait_until_healthy()
+    site.assert_serves(b"/kept", members=3)
+    assert site.simulator.get(b"/kept") == (SAVED_VALUE if action == "resume" else b"a mistake")
+    assert all(file.exists() for file in files)
 
 
 def test_does_not_ask_about_files_that_the_wipe_keeps_or_that_the_node_recreates(talos_simulator, tmp_path):

@@ -6,12 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.execution.journal import RecoveryState
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.talos import node_state as talos
 from etcd_dr.domain.talos.local_data import LocalVolume, describe_owners
-from etcd_dr.domain.talos.steps import TalosWipe
+from etcd_dr.domain.talos.steps import TalosLeave, TalosWipe
 from etcd_dr.errors import MemberTimeout, StepFailed
 from etcd_dr.workflows.talos.local_data import find_local_data
 from fakes.talos import FakeFleet
@@ -87,6 +88,54 @@ def test_member_that_cannot_leave_is_wiped_only_if_it_has_no_volume(has_volume: 
     else:
         assert cluster.run(plan).state is RecoveryState.FINISHED
         assert cluster.nodes_that_received("Reset") == {"cp1", "cp2"}
+
+
+def test_ignored_check_does_not_cover_volumes_that_the_plan_would_have_kept(tmp_path: Path) -> None:
+    cluster = make_cluster(HEALTHY, tmp_path)
+    for node in cluster.nodes.values():
+        node.add_file(ROWS)
+    plan = make_plan(cluster, ignored_checks=("workloads.data",))
+    cluster.node("cp2").fail("EtcdLeaveCluster", MemberTimeout("timed out"))
+
+    assert failed_checks(cluster, plan) == "workloads.data"
+    assert not cluster.nodes_that_received("Reset")
+
+
+def test_rollback_spares_the_node_with_the_most_volumes(tmp_path: Path) -> None:
+    cluster = make_cluster(HEALTHY, tmp_path)
+    for node in cluster.nodes.values():
+        node.add_file("/var/lib/longhorn/longhorn-disk.cfg")
+    cluster.node("cp1").add_file(ROWS)
+
+    cluster.run(make_plan(cluster, ignored_checks=("workloads.data",)))
+
+    assert cluster.node("cp1").wiped_labels == []
+
+
+def test_bootstraps_a_node_without_volumes_because_a_failed_restore_needs_a_wipe(tmp_path: Path) -> None:
+    cluster = make_cluster(("wiped",) * 3, tmp_path)
+    for name in ("cp2", "cp3"):
+        cluster.node(name).add_file(ROWS)
+
+    cluster.run(make_plan(cluster))
+
+    assert cluster.nodes_that_received("Bootstrap") == {"cp1"}
+
+
+def test_no_member_leaves_during_an_upgrade_to_an_untested_release(tmp_path: Path) -> None:
+    cluster = make_cluster(HEALTHY, tmp_path)
+    cluster.node("cp1").release = "v1.99.0"
+
+    assert not any(isinstance(step, TalosLeave) for step in make_plan(cluster).steps)
+
+
+def test_node_whose_data_is_not_mounted_yet_does_not_count_as_wiped(tmp_path: Path) -> None:
+    cluster = make_cluster(("wiped",), tmp_path)
+    node = cluster.node("cp1")
+    node.stop_etcd("Waiting", "Waiting for volumes")
+    node.var_mount = talos.MountUsage("/system", 1, 1)
+
+    assert cluster.assess().quorum is QuorumStatus.CANNOT_TELL
 
 
 def test_plan_of_an_earlier_build_wipes_only_the_etcd_partition(tmp_path: Path) -> None:

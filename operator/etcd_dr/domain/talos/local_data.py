@@ -85,7 +85,7 @@ def consent_to_erase(node: str, path: str) -> str:
     return hashlib.sha256(f"{node} {path}".encode()).hexdigest()[:16]
 
 
-def local_data_risk(owners_by_node: Mapping[str, Mapping[str, str]]) -> Risk:
+def local_data_risk(owners_by_node: Mapping[str, Mapping[str, str]], *, is_planned: bool) -> Risk:
     """`owners_by_node` has the result of `describe_owners` for each path that holds files."""
     places = [(node, path, owner) for node, owners in owners_by_node.items() for path, owner in owners.items()]
     lines = [
@@ -104,4 +104,5 @@ def local_data_risk(owners_by_node: Mapping[str, Mapping[str, str]]) -> Risk:
         ),
         question="Permanently delete these local volumes?",
         consents=frozenset(consent_to_erase(node, path) for node, path, _ in places),
+        is_planned=is_planned,
     )

@@ -271,13 +271,19 @@ def choose_bootstrap_member(
 ) -> tuple[NewMember | None, str]:
     """Choose the member on which to bootstrap the new cluster.
 
-    The node at the Kubernetes endpoint is preferred, because without discovery the others can find no other node.
+    The node at the Kubernetes endpoint is preferred, because without discovery the others can find no other node. Next
+    comes a node without local volumes, because before Talos 1.15, a failed restore requires a wipe.
 
     Returns the member and an empty string. If no member is suitable, returns None and the reason.
     """
     problems = []
     references = talos_machines.count_endpoint_references(assessment)
-    for member in sorted(_sort_for_bootstrap(planned.members), key=lambda member: -references[member.node]):
+
+    def rank(member: NewMember) -> tuple[int, bool]:
+        keeps_volumes = wipes.keeps_local_data(member_on_node(assessment, member.node), assessment, planned)
+        return -references[member.node], keeps_volumes
+
+    for member in sorted(_sort_for_bootstrap(planned.members), key=rank):
         talos = talos_report(member_on_node(assessment, member.node).report)
         problem = bootstrap_obstacle(talos, source_bytes=source_bytes) if talos is not None else ""
         if not problem:

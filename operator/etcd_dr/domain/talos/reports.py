@@ -36,15 +36,17 @@ def report_from_talos(talos: TalosReport) -> NodeReport:
     launch = talos.launch
     mount = talos.mount(DATA_DIRECTORY if talos.has_etcd_volume else "/var")
     image = _IMAGE_TAG.search(str(mapping_or_empty(talos.etcd_spec.value).get("image") or ""))
+    is_unmounted = talos.has_data is False and talos.mounts.is_known and not talos.is_empty
+    problems = (*talos.problems, f"{DATA_DIRECTORY} is not mounted yet") if is_unmounted else talos.problems
     return NodeReport(
         talos.address,
         is_running=talos.etcd.state in ("Running", "Stopping") if talos.etcd.state else None,
         etcd=launch,
         etcd_version=image[1] if image and launch is not None else None,
-        data=talos.data_directory.value,
+        data=None if is_unmounted else talos.data_directory.value,
         disk=DiskSpace(mount.available_bytes, mount.size_bytes) if mount is not None else None,
         log_tail=tuple((talos.etcd_log.value or "").splitlines()),
-        unknown_reason="; ".join(talos.problems),
+        unknown_reason="; ".join(problems),
         clock=talos.clock.value,
         addresses=_peer_addresses(talos),
         platform_details=talos,

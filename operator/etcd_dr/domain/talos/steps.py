@@ -230,6 +230,7 @@ class TalosLeave(NodeStep):
     title: str = "let the member on {node} leave the cluster"
     why: str = "Talos then deletes only etcd's files, so the node keeps its images and local volumes"
     check: str = "the data directory is empty. If the member cannot leave, a later step wipes the node"
+    undo: str = "reboot {node}, so that it joins the cluster again"
 
 
 class TalosWipe(NodeStep):

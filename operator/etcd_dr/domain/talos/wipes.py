@@ -9,6 +9,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
@@ -50,9 +51,23 @@ def leaving_members(assessment: Assessment, planned: NewMembers) -> list[MemberA
     voters = assessment.voters
     if not assessment.has_quorum or any(member.verdict is not MemberVerdict.HEALTHY for member in voters):
         return []
+    if not all(_talos(member).release.is_known for member in members_to_wipe(assessment, planned)):
+        return []  # The wipes then run in stages, which rely on the other members' data.
     leaving = [member for member in voters if member.node in planned.nodes and should_leave(member, assessment)]
-    leaving.sort(key=lambda member: (not may_have_local_data(member), member.is_leader))
+    leaving.sort(key=lambda member: (-_count_local_data(member), member.is_leader))
     return leaving[: len(voters) - 1]
+
+
+def _count_local_data(member: MemberAssessment) -> float:
+    paths = _talos(member).local_data.value
+    return math.inf if paths is None else len(paths)
+
+
+def keeps_local_data(member: MemberAssessment, assessment: Assessment, planned: NewMembers) -> bool:
+    """Return whether the plan spares local volumes on the partition that has etcd's data."""
+    talos = _talos(member)
+    is_spared = not member.has_data or member in leaving_members(assessment, planned)
+    return is_spared and bool(talos.local_data.value) and not talos.has_etcd_volume
 
 
 def may_have_local_data(member: MemberAssessment) -> bool:

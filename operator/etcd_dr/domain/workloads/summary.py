@@ -35,7 +35,7 @@ _TITLES: Mapping[str, str] = {
     EffectCode.NODE_FORGOTTEN: "Joined later, and forgotten",
     EffectCode.NODE_LOSES_ROLE: "Loses its control-plane role",
     EffectCode.NODE_RETURNS: "Removed later, but returns",
-    EffectCode.VOLUME_FORGOTTEN: "Forgotten, but the disk remains",
+    EffectCode.VOLUME_FORGOTTEN: "Forgotten without deleting the disk",
     EffectCode.VOLUME_RETURNS: "Deleted later, so the disk may be gone",
     EffectCode.SECRET_FORGOTTEN: "Forgotten",
     EffectCode.FINALIZER_FORGOTTEN: "Forgotten without running its finalizers",

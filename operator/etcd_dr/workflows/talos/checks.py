@@ -103,7 +103,8 @@ class TalosChecks(PlatformChecks):
         with ports.workspaces.acquire(plan.recovery_id) as workspace:
             recorder = JournalRecorder(plan, ports.journal if has_started else None, ports.context, by="")
             with suppress(EtcdError):  # A node may be rebooting. The executor waits for it, and checks again.
-                return find_wipe_risks(RecoveryExecution(plan, ports, workspace, recorder), inspect_talos_node)
+                execution = RecoveryExecution(plan, ports, workspace, recorder)
+                return find_wipe_risks(execution, inspect_talos_node, includes_failed_leave=True)
         return []
 
 

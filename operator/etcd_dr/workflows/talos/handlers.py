@@ -48,7 +48,7 @@ class TalosSteps(PlatformSteps):
         handler(TalosCopyData, data_backup.copy_data),
         handler(TalosCheckConfig, machine_steps.check_config),
         handler(TalosApplyConfig, machine_steps.apply_config),
-        handler(TalosLeave, wiping.leave),
+        handler(TalosLeave, wiping.leave, undo=wiping.undo_leave),
         handler(TalosWipe, wiping.wipe),
         handler(TalosAwaitReady, wiping.await_ready),
         handler(TalosBootstrap, bootstrap.bootstrap),
@@ -63,7 +63,7 @@ class TalosSteps(PlatformSteps):
     overrides: ClassVar[tuple[StepHandler, ...]] = (handler(steps.FetchSurvivor, source_data.fetch_survivor),)
     abort_warnings: ClassVar[AbortWarnings] = {
         TalosApplyConfig: "New machines that received a machine configuration keep it, with the cluster's secrets.",
-        TalosLeave: "A node whose member has left the cluster joins it again when you reboot the node.",
+        TalosLeave: "The members that left rejoin a running cluster, which can take several minutes.",
         TalosWipe: "Aborting does not restore wiped nodes. This recovery saved copies of their previous data.",
         TalosBootstrap | TalosAwaitMembers: (
             "If a new cluster was bootstrapped, it remains in place. Aborting does not undo changes on Talos nodes."

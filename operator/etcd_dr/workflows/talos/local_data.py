@@ -11,6 +11,7 @@ from etcd_dr import boltdb
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.objects.stored import read_object
 from etcd_dr.domain.protobuf import MalformedProtobuf
+from etcd_dr.domain.recovery.assessment import MemberVerdict
 from etcd_dr.domain.recovery.checks.risks import Risk
 from etcd_dr.domain.talos.local_data import (
     EPHEMERAL_ROOTS,
@@ -24,6 +25,7 @@ from etcd_dr.domain.talos.local_data import (
     parse_local_volume,
 )
 from etcd_dr.domain.talos.node_state import TalosReport
+from etcd_dr.domain.talos.steps import TalosLeave, TalosWipe
 from etcd_dr.errors import EtcdError, FileUnreadable, LocalStorageFull, MemberTimeout, SnapshotDamaged
 from etcd_dr.ports.talos import TalosNode
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
@@ -100,9 +102,16 @@ def find_local_data_risks(nodes: Sequence[TalosReport], execution: RecoveryExecu
     owners = _find_owners(at_risk, volumes, execution)
     if not all(owner for paths in owners.values() for owner in paths.values()):
         # The recovery may have no snapshot, or one that is older than the claims.
-        volumes += _download_volumes(next(iter(owners)), at_risk, execution)
+        volumes += _download_volumes(at_risk[0], execution)
         owners = _find_owners(at_risk, volumes, execution)
-    return [local_data_risk(owners)] if owners else []
+    steps = execution.plan.steps
+    planned = {step.node for step in steps if isinstance(step, TalosWipe)}
+    planned -= {step.node for step in steps if isinstance(step, TalosLeave)}
+    groups = {
+        True: {node: paths for node, paths in owners.items() if node in planned},
+        False: {node: paths for node, paths in owners.items() if node not in planned},
+    }
+    return [local_data_risk(group, is_planned=is_planned) for is_planned, group in groups.items() if group]
 
 
 def _find_owners(
@@ -124,8 +133,12 @@ def _find_owners(
     return {talos.address: owners for talos in nodes if (owners := find(talos))}
 
 
-def _download_volumes(name: str, nodes: Sequence[TalosReport], execution: RecoveryExecution) -> list[LocalVolume]:
-    data = next(talos.data_directory.value for talos in nodes if talos.address == name)
+def _download_volumes(wiped: TalosReport, execution: RecoveryExecution) -> list[LocalVolume]:
+    """Read the volumes from a member that was responding, because the node's own database may be damaged."""
+    emptied = {step.node for step in execution.position.started if step.removes_data}
+    responding = (member.node for member in execution.plan.facts.members if member.verdict == MemberVerdict.ANSWERS)
+    name = next((node for node in responding if node and node not in emptied), wiped.address)
+    data = wiped.data_directory.value
     size_bytes = (data.database_bytes or 0) if data is not None else 0
     with suppress(EtcdError, LocalStorageFull), execution.ports.tools.scratch.create(expected_bytes=size_bytes) as file:
         execution.ports.access.read_database(name, file.append, execution)

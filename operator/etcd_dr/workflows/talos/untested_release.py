@@ -16,7 +16,7 @@ from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.talos.advice import talosctl, wipe_etcd_command
 from etcd_dr.domain.talos.checks import UNTESTED_RELEASE
 from etcd_dr.domain.talos.node_state import NEWEST_KNOWN_MINOR, TalosReport
-from etcd_dr.domain.talos.steps import TalosBootstrap, TalosWipe
+from etcd_dr.domain.talos.steps import TalosBootstrap, TalosWipe, config_steps
 from etcd_dr.errors import MemberTimeout
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.steps.data_directories import built_directory
@@ -99,33 +99,46 @@ def find_release_risks(reports: Mapping[str, TalosReport], execution: RecoveryEx
 def manual_procedure(with_data: list[TalosReport], execution: RecoveryExecution) -> str:
     """Return Talos' own recovery procedure, with a file that etcd-dr has verified or will verify."""
     step = next(step for step in execution.plan.steps if isinstance(step, TalosBootstrap))
+    blank = [setup.node for setup in config_steps(execution.position.pending)]
+    node = with_data[0].address if step.node in blank else step.node
     built = built_directory(execution, step.member) / MEMBER_DATABASE_PATH
     if execution.workspace.size_bytes(built) is not None:
+        preparation = ""
         # The database of a data directory has no checksum trailer.
-        preparation = []
         source = f"--recover-from={shlex.quote(str(built))} --recover-skip-hash-check"
-        ending = (
-            "This recovery has verified that file. When the cluster is back, abort the recovery to delete the file."
-        )
+        ending = "This recovery has verified that file. When the cluster is back, abort the recovery to delete it."
     else:
-        preparation = _download_commands(execution)
+        preparation = hint("Create the file. Do not continue unless this succeeds:", ShellCommand(_download(execution)))
         source = "--recover-from=./verified.db"
-        ending = "Wipe no node unless the download has succeeded. Delete verified.db afterward, as it is unencrypted."
+        ending = "When the cluster is back, delete the unencrypted .db files."
     return hint(
-        "To recover with Talos' own procedure instead, compare these commands with the disaster recovery guide of "
-        "your release:",
-        *preparation,
-        *(ShellCommand(wipe_etcd_command(talos.address, talos.wipe_labels)) for talos in with_data),
-        ShellCommand(talosctl(step.node, "bootstrap", source)),
+        "To use Talos' own procedure instead, first compare these steps with the recovery guide of your release.",
+        preparation,
+        _wipe_hint(with_data),
+        "When /var/lib/etcd is empty on every control-plane node, bootstrap one node:",
+        ShellCommand(talosctl(node, "bootstrap", source)),
+        f"Then set up {', '.join(blank)} with talosctl apply-config." if blank else "",
         ending,
     )
 
 
-def _download_commands(execution: RecoveryExecution) -> list[ShellCommand]:
+def _wipe_hint(nodes: list[TalosReport]) -> str:
+    if not nodes:
+        return ""
+    commands = (f"{wipe_etcd_command(talos.address, talos.wipe_labels)} --wait=false" for talos in nodes)
+    erases_volumes = not all(talos.has_etcd_volume for talos in nodes)
+    return hint(
+        "A wipe of EPHEMERAL also erases the node's local volumes." if erases_volumes else "",
+        "Wipe the nodes with data at the same time, because a wiped node rejoins a cluster that still has quorum:",
+        ShellCommand(" && ".join(commands)),
+    )
+
+
+def _download(execution: RecoveryExecution) -> str:
     plan = execution.plan
     download = "etcd-dr snapshot download {} --with-revision-bump --to verified.db"
     if (point := plan.chosen.restore_point) is not None:
-        return [ShellCommand(download.format(f"--at-revision {point.revision}"))]
+        return download.format(f"--at-revision {point.revision}")
     if plan.facts.snapshot_id:
-        return [ShellCommand(download.format(plan.facts.snapshot_id))]
-    return [ShellCommand("etcd-dr snapshot save --from-data-dir"), ShellCommand(download.format("latest"))]
+        return download.format(plan.facts.snapshot_id)
+    return f"etcd-dr snapshot save ./surviving.db --from-data-dir && {download.format('./surviving.db')}"

@@ -12,12 +12,14 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.checks.risks import Risk, raise_unless_ignored
 from etcd_dr.domain.recovery.execution.journal import EntryKind, StepFacts
+from etcd_dr.domain.talos.advice import talosctl
 from etcd_dr.domain.talos.node_state import DATA_DIRECTORY, EPHEMERAL, TalosReport
 from etcd_dr.domain.talos.steps import TalosAwaitReady, TalosBootstrap, TalosLeave, TalosPreflight, TalosWipe
 from etcd_dr.errors import Cancelled, EtcdError, MemberTimeout, NodeFault
@@ -70,9 +72,15 @@ def inspect_before_wipe(execution: RecoveryExecution, name: str) -> TalosReport:
 
 
 def find_wipe_risks(
-    execution: RecoveryExecution, inspect: Callable[[RecoveryExecution, str], TalosReport] = inspect_before_wipe
+    execution: RecoveryExecution,
+    inspect: Callable[[RecoveryExecution, str], TalosReport] = inspect_before_wipe,
+    *,
+    includes_failed_leave: bool = False,
 ) -> list[Risk]:
-    """Return the risks of the wipes that the rest of the plan would do to the nodes as they are now."""
+    """Return the risks of the wipes that the rest of the plan would do to the nodes as they are now.
+
+    With `includes_failed_leave`, a member that has failed to leave is expected to fail again.
+    """
     position = execution.position
     bootstrapped = [step.node for step in position.pending if isinstance(step, TalosBootstrap)]
     wipes = [step for step in execution.plan.steps if isinstance(step, TalosWipe)]
@@ -84,12 +92,17 @@ def find_wipe_risks(
     names = list(dict.fromkeys(step.node for step in wipes))
     reports = dict(zip(names, run_all(partial(inspect, execution), names), strict=True))
     leaving = {step.node for step in position.pending if isinstance(step, TalosLeave)}
+    if includes_failed_leave and (failure := position.progress.last_failure) is not None:
+        leaving.discard(execution.plan.step(failure.step).node)
     wiped = [talos for name, talos in reports.items() if talos.has_data is not False and name not in leaving]
     return [*find_release_risks(reports, execution), *find_local_data_risks(wiped, execution)]
 
 
 def leave(step: TalosLeave, execution: RecoveryExecution) -> StepFacts:
-    """Let the member leave the cluster. If it cannot, the node's wipe step erases its data."""
+    """Let the member leave the cluster. If it cannot, the node's wipe step erases its data.
+
+    If that wipe would erase local volumes without consent, the step fails instead, so that a resume tries again.
+    """
 
     def attempt() -> None:
         talos = inspect_talos_node(execution, step.node)
@@ -104,9 +117,29 @@ def leave(step: TalosLeave, execution: RecoveryExecution) -> StepFacts:
     try:
         execution.retry(attempt, seconds=_LEAVE_SECONDS)
     except MemberTimeout as error:
-        execution.ports.warn(f"{step.node} must be wiped, because its member could not leave: {error.message}")
+        problem = f"{step.node} must be wiped, because its member could not leave: {error.message}"
+        retry = hint(
+            f"{problem}. To keep its volumes, fix the cause, and let the member try again:",
+            ShellCommand(f"etcd-dr recover resume {execution.recovery_id} --yes"),
+        )
+        risks = find_local_data_risks([inspect_before_wipe(execution, step.node)], execution)
+        raise_unless_ignored([replace(risk, details=hint(retry, risk.details)) for risk in risks], execution.position)
+        execution.ports.warn(problem)
         return facts | {"has_left": False}
     return facts | {"has_left": True}
+
+
+def undo_leave(step: TalosLeave, execution: RecoveryExecution) -> StepFacts:
+    """Reboot the node if it has left, because only then does Talos look for a cluster again."""
+    try:
+        has_left = inspect_talos_node(execution, step.node).has_stopped_joining
+        if has_left:
+            reboot_and_wait(step.node, execution, boot=read_boot_id(execution, step.node))
+    except EtcdError as error:
+        warning = f"{step.node} may stay outside the cluster ({error.message}). To make it join again, run:"
+        execution.ports.warn(hint(warning, ShellCommand(talosctl(step.node, "reboot"))))
+        return {"was_rebooted": False}
+    return {"was_rebooted": has_left}
 
 
 def wipe(step: TalosWipe, execution: RecoveryExecution) -> StepFacts:
@@ -241,6 +274,12 @@ def await_ready(step: TalosAwaitReady, execution: RecoveryExecution) -> StepFact
         if execution.plan.replaces_viable_cluster:
             run_all(wipe_again, [name for name in wipes if reports[name].has_data])
         for name, talos in reports.items():
+            if talos.has_data and name not in wipes:
+                raise NodeFault(
+                    "the node has etcd data, which the plan does not expect",
+                    subject=name,
+                    next_step="Abort this recovery, and create a new plan.",
+                )
             if not talos.is_empty:
                 state = "not empty" if talos.has_data else "not available yet"
                 raise ConditionNotMet(f"{name}: {DATA_DIRECTORY} is {state}: {talos.etcd_summary}")

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
+from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import CheckFailed
 from etcd_dr.hints import hint
 
@@ -20,6 +21,7 @@ class Risk:
         summary: A description without the names of objects, because the journal in the store may record it.
         details: A hint that names what is at risk, and how to avoid the harm.
         consents: Identify exactly what the user accepts. The journal keeps them for later runs.
+        is_planned: False if the harm follows from a failure. `--ignore-check` accepts only what the plan has stated.
     """
 
     code: str
@@ -27,6 +29,10 @@ class Risk:
     details: str
     question: str
     consents: frozenset[str]
+    is_planned: bool = True
+
+    def is_ignored(self, plan: Plan) -> bool:
+        return self.is_planned and self.code in plan.ignored_checks
 
     def as_check(self, severity: Severity) -> Finding:
         return Finding(self.code, severity, self.summary, self.details)
@@ -34,7 +40,7 @@ class Risk:
 
 def raise_unless_ignored(risks: Iterable[Risk], position: RecoveryPosition) -> None:
     """Raise CheckFailed for the risks that the plan does not accept with `--ignore-check`."""
-    refused = [risk for risk in risks if risk.code not in position.plan.ignored_checks]
+    refused = [risk for risk in risks if not risk.is_ignored(position.plan)]
     if not refused:
         return
     flags = " ".join(f"--ignore-check {risk.code}" for risk in refused)

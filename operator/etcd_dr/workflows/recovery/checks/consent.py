@@ -20,7 +20,7 @@ def obtain_consents(
     """Return the value for `RecoveryPorts.consents`. Without `confirm`, a risk raises CheckFailed."""
     consents: set[str] = set()
     for risk in risks:
-        if risk.code in position.plan.ignored_checks:
+        if risk.is_ignored(position.plan):
             warning = hint(f"{risk.summary} (accepted with --ignore-check {risk.code})", risk.details)
             session.warn(session.complete_commands(warning))
         elif confirm is None:

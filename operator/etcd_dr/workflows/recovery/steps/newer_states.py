@@ -52,6 +52,8 @@ def list_newer_states(
     members: Sequence[ComparedMember], execution: RecoveryExecution, *, revision: int
 ) -> Iterator[NewerState]:
     """Yield the states after `revision`, newest first. The store is read only if the running cluster is unusable."""
+    emptied = {step.node for step in execution.position.done if step.removes_data}
+    members = [member for member in members if member.node not in emptied]
     # After etcd has stopped, a follower can lack the last writes.
     newest_first = sorted(members, key=lambda member: -execution.final_revisions.get(member.node, 0))
     states = [
