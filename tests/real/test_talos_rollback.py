@@ -154,7 +154,8 @@ def test_restores_over_an_empty_cluster_that_automation_has_bootstrapped(talos_s
 
 
 def test_node_that_rejoins_the_old_cluster_after_a_failed_wipe_is_wiped_again(talos_simulator, tmp_path):
-    site = Site(talos_simulator(), tmp_path)
+    """With ETCD partitions, no member leaves, so the old cluster keeps its quorum if two wipes fail."""
+    site = Site(talos_simulator(release="1.14.9", etcd_volume=True), tmp_path)
     simulator = site.simulator
     site.back_up()
     access = ("--talosconfig", simulator.talosconfig())
