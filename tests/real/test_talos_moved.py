@@ -80,6 +80,7 @@ def test_replaces_a_moved_member_that_cannot_reach_the_moved_leader(
     simulator.wait_until_healthy()
     make_leader(simulator, second)
     simulator.move(third)
+    simulator.wait_for_state(third, "Running")  # Until then, the member is only stopped, and a start could help.
     harness.cluster["talos"]["nodes"] = simulator.addresses
 
     plan = harness.plan()
