@@ -190,9 +190,12 @@ def _repair_candidates(assessment: Assessment) -> Iterator[Candidate]:
 def _replacement_candidates(assessment: Assessment, options: PlanOptions) -> Iterator[Candidate]:
     """Yield a recovery candidate for each member that can be replaced.
 
-    Learners are included if Talos stops trying to promote them after ten minutes, because no API call promotes them later.
+    A learner is included if the user names it, or if Talos stops trying to promote it after ten minutes, because no API
+    call promotes it later.
     """
-    members = tuple(replace(m, cause=Cause.LEARNER_STUCK) if _may_be_stuck(m) else m for m in assessment.members)
+    members = tuple(
+        replace(m, cause=Cause.LEARNER_STUCK) if _may_be_stuck(m, options) else m for m in assessment.members
+    )
     cluster_obstacle = assessment.split_brain_problem or combine_problems(_machine_type_obstacles(assessment))
     for candidate in replacement_candidates(replace(assessment, members=members), RestoreRates(), options):
         wiped = [m for m in members if m.name == candidate.target and m.has_data]
@@ -216,9 +219,9 @@ def _replacement_candidates(assessment: Assessment, options: PlanOptions) -> Ite
         )
 
 
-def _may_be_stuck(member: MemberAssessment) -> bool:
+def _may_be_stuck(member: MemberAssessment, options: PlanOptions) -> bool:
     talos = talos_report(member.report)
-    is_retried = talos is not None and talos.retries_promotion
+    is_retried = talos is not None and talos.retries_promotion and options.member != member.name
     return member.verdict is MemberVerdict.LEARNER and not member.cause and not is_retried
 
 
