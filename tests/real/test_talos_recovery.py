@@ -347,8 +347,15 @@ def test_replaces_a_stuck_learner_on_request(talos_simulator: StartSimulator, tm
     simulator.wait_until(lambda: "not supported for learner" in stuck.etcd_history.health.last_message)
 
     plan = harness.plan("--method", "replace", "--member", stuck.hostname)
-    stuck.faults.is_never_promoted = False
-    result = harness.run_plan()
+
+    def allow_promotion() -> None:  # Until its removal, Talos 1.15 would promote the old learner.
+        _wait_for_step(harness, "talos-wipe")
+        stuck.faults.is_never_promoted = False
+
+    with ThreadPoolExecutor(1) as executor:
+        allowed = executor.submit(allow_promotion)
+        result = harness.run_plan()
+        allowed.result()
 
     assert "talos-remove-member" in step_kinds(plan)
     assert "talos-wipe" in step_kinds(plan)
