@@ -239,7 +239,7 @@ class TalosWipe(NodeStep):
     The step never requests a graceful reset and never wipes the entire disk.
     """
 
-    activity = StepActivity(Purpose.INSTALL, "erase etcd and reboot {nodes}")
+    activity = StepActivity(Purpose.INSTALL, "erase etcd's data on {nodes}")
     disruption = Disruption.REPLACE
     removes_data = True
     kind: Literal["talos-wipe"] = "talos-wipe"

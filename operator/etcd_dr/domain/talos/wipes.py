@@ -90,10 +90,10 @@ def describe_erasure(member: MemberAssessment, *, leaves: bool) -> str:
 
 
 def add_wipe(plan: StepList, member: MemberAssessment, *, leaves: bool = False) -> None:
-    """Add the wipe. After the member has left, the step only reboots the node."""
+    """Add the wipe. After the member has left, the step has nothing to do."""
     labels = wipe_labels(member)
     if leaves:
-        title = f"reboot {member.node}, and wipe {', '.join(labels)} only if its member could not leave"
+        title = f"wipe {', '.join(labels)} on {member.node} only if its member could not leave"
         plan.add(TalosWipe, node=member.node, labels=labels, title=title)
     else:
         plan.add(TalosWipe, node=member.node, labels=labels)

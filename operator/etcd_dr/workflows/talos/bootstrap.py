@@ -32,6 +32,7 @@ from etcd_dr.workflows.talos.node_steps import (
     is_serving,
     read_boot_id,
     reboot_and_wait,
+    will_leave,
 )
 from etcd_dr.workflows.talos.untested_release import manual_procedure
 from etcd_dr.workflows.talos.wiping import has_leftover, reset_and_wait
@@ -123,7 +124,8 @@ def _read_state(name: str, execution: RecoveryExecution) -> _BootstrapState:
         raise ConditionNotMet(f"{name}: the data directory is not available yet ({talos.etcd_summary})")
     if has_leftover(talos):
         return _BootstrapState.NEEDS_WIPE
-    if talos.membership_phase and (_restore_failure(talos) or talos.has_stopped_joining):
+    has_left = talos.membership_phase == "left" or (talos.has_stopped_joining and will_leave(name, execution))
+    if has_left or (talos.membership_phase and _restore_failure(talos)):
         return _BootstrapState.NEEDS_REBOOT
     if talos.is_empty:
         return _BootstrapState.EMPTY

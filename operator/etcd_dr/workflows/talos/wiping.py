@@ -4,7 +4,8 @@
   checks all planned wipes together (`find_wipe_risks`), so that a refusal comes before the first of them.
 - A wipe is confirmed by a change of the node's boot ID, because a brief outage does not prove that the node was reset.
 - An empty node joins any cluster that has quorum. While such a cluster is being wiped, a node can therefore get data
-  again. That data is copied and wiped too.
+  again. That data is copied and wiped too. A node whose member has left joins nothing until the steps that bootstrap
+  the cluster and await its members reboot it.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from etcd_dr.domain.recovery.execution.journal import EntryKind, StepFacts
 from etcd_dr.domain.talos.advice import talosctl
 from etcd_dr.domain.talos.node_state import DATA_DIRECTORY, EPHEMERAL, TalosReport
 from etcd_dr.domain.talos.steps import TalosAwaitReady, TalosBootstrap, TalosLeave, TalosPreflight, TalosWipe
-from etcd_dr.errors import Cancelled, EtcdError, MemberTimeout, NodeFault
+from etcd_dr.errors import EtcdError, MemberTimeout, NodeFault
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.reconnect import CONNECTION_ERRORS
 from etcd_dr.workflows.recovery.steps.execution import ConditionNotMet, RecoveryExecution
@@ -37,7 +38,6 @@ from etcd_dr.workflows.talos.node_steps import (
     reboot_and_wait,
     require_new_boot_id,
     will_be_wiped,
-    will_leave,
 )
 from etcd_dr.workflows.talos.untested_release import find_release_risks, observe_wiped_node
 
@@ -149,9 +149,6 @@ def wipe(step: TalosWipe, execution: RecoveryExecution) -> StepFacts:
     """
     talos = inspect_before_wipe(execution, step.node)
     boot = read_boot_id(execution, step.node)
-    if talos.has_stopped_joining and will_leave(step.node, execution):
-        _await_end_of_old_cluster(execution)
-        return {"boot_id": reboot_and_wait(step.node, execution, boot=boot), "was_reset": False}
     if (talos.is_empty and talos.etcd.state != "Running") or _has_rejoined(step, execution):
         facts: StepFacts = {"boot_id": boot, "was_reset": boot != preflight_boot_id(execution, step.node)}
     else:
@@ -166,26 +163,6 @@ def _renew_copy(talos: TalosReport, execution: RecoveryExecution) -> StepFacts:
     if execution.plan.expected is None or talos.is_empty or has_current_copy(talos.address, execution):
         return {}
     return {"copy": copy_again(talos.address, execution)}
-
-
-def _await_end_of_old_cluster(execution: RecoveryExecution) -> None:
-    """Wait until the concurrent wipes have stopped the old cluster, which a rebooted node would join again."""
-    if execution.plan.expected is None:
-        return
-
-    def is_running(name: str) -> bool:
-        with suppress(EtcdError):  # The node is rebooting.
-            return inspect_talos_node(execution, name).etcd.state == "Running"
-        return False
-
-    def check() -> None:
-        if execution.has_failed.is_set():
-            raise Cancelled("the node was not rebooted, because another node could not be wiped")
-        for step in execution.position.pending:
-            if isinstance(step, TalosWipe) and is_running(step.node):
-                raise ConditionNotMet(f"{step.node}: the old cluster is still running")
-
-    execution.retry(check, seconds=execution.limits.reboot_deadline)
 
 
 def _has_rejoined(step: TalosWipe, execution: RecoveryExecution) -> bool:
