@@ -90,6 +90,22 @@ def test_member_that_cannot_leave_is_wiped_only_if_it_has_no_volume(has_volume: 
         assert cluster.nodes_that_received("Reset") == {"cp1", "cp2"}
 
 
+@pytest.mark.parametrize(
+    ("members", "method"),
+    [
+        (("running", "running", "damaged database"), RecoveryMethod.REPLACE),
+        (("running", "wiped"), RecoveryMethod.REBUILD),
+    ],
+)
+def test_stated_loss_includes_the_volumes(members, method, tmp_path: Path) -> None:
+    cluster = make_cluster(members, tmp_path)
+    assert "volumes" not in make_plan(cluster, method).chosen.loss.text
+    for node in cluster.nodes.values():
+        node.add_file(ROWS)
+
+    assert "local volumes on 10.0.0." in make_plan(cluster, method).chosen.loss.text
+
+
 def test_ignored_check_does_not_cover_volumes_that_the_plan_would_have_kept(tmp_path: Path) -> None:
     cluster = make_cluster(HEALTHY, tmp_path)
     for node in cluster.nodes.values():

@@ -1,4 +1,4 @@
-"""Describes the files that a wipe of a node's EPHEMERAL partition would erase for good.
+"""Describes the files that a wipe of a node's EPHEMERAL partition would delete permanently.
 
 The node's file system decides what is at risk, because applications also keep data in hostPath volumes, which have no
 PersistentVolume. Every file counts, unless it is in a directory that the node fills again by itself.

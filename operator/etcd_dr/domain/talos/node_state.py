@@ -255,7 +255,7 @@ class TalosReport:
       after it has been bootstrapped or has joined a cluster (controllers/etcd/service.go).
     - `kubernetes_authority` is the key identifier of the CA that signed the certificate on port 6443.
     - `peer_sources` and `local_data` are queried only for a recovery. `local_data` has the directories on EPHEMERAL
-      with files that a wipe would erase for good.
+      with files that a wipe would delete permanently.
     """
 
     address: str

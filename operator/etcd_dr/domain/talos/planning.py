@@ -52,7 +52,7 @@ class TalosPlanning(PlanningRules):
         return super().revise_proposal(situation, candidates, recommended)
 
     def with_warnings(self, candidate: Candidate, assessment: Assessment) -> Candidate:
-        return new_machines.with_warnings(candidate, assessment)
+        return wipes.with_volume_loss(new_machines.with_warnings(candidate, assessment), assessment)
 
     def choose_survivor(self, situation: RecoverySituation) -> SurvivorChoice:
         return methods.choose_survivor(situation.assessment, situation.options)

@@ -13,6 +13,8 @@ import math
 from collections.abc import Sequence
 
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
+from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
 from etcd_dr.domain.recovery.planning.new_cluster import NewClusterSpec, NewMembers
 from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.talos.disk_space import find_disk_shortages
@@ -76,6 +78,23 @@ def may_have_local_data(member: MemberAssessment) -> bool:
     return not talos.has_etcd_volume and talos.local_data.value != ()
 
 
+def with_volume_loss(candidate: Candidate, assessment: Assessment) -> Candidate:
+    """Add the local volumes to the stated loss of a method that loses nothing in etcd."""
+    if candidate.loss.text != NO_LOSS.text:
+        return candidate
+    if candidate.method is RecoveryMethod.REPLACE:
+        wiped = [m for m in assessment.members if m.name == candidate.target and not should_leave(m, assessment)]
+    elif candidate.method is RecoveryMethod.REBUILD:
+        wiped = list(assessment.members)
+    else:
+        return candidate
+    nodes = [m.node for m in wiped if m.has_data and _talos(m).local_data.value and not _talos(m).has_etcd_volume]
+    if not nodes:
+        return candidate
+    text = f"none in etcd, but a wipe deletes the local volumes on {', '.join(nodes)}"
+    return candidate.model_copy(update={"loss": candidate.loss.model_copy(update={"text": text})})
+
+
 def describe_erasure(member: MemberAssessment, *, leaves: bool) -> str:
     talos = _talos(member)
     if leaves:
@@ -90,7 +109,7 @@ def describe_erasure(member: MemberAssessment, *, leaves: bool) -> str:
 
 
 def add_wipe(plan: StepList, member: MemberAssessment, *, leaves: bool = False) -> None:
-    """Add the wipe. After the member has left, the step has nothing to do."""
+    """Add the wipe. It is skipped if the member has left."""
     labels = wipe_labels(member)
     if leaves:
         title = f"wipe {', '.join(labels)} on {member.node} only if its member could not leave"

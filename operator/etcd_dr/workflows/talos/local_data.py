@@ -1,4 +1,4 @@
-"""Finds the files on a node's EPHEMERAL partition that a wipe would erase for good, and the claims that own them."""
+"""Finds the files on a node's EPHEMERAL partition that a wipe would delete permanently, and the claims that own them."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ class _Search:
 
 
 def find_local_data_risks(nodes: Sequence[TalosReport], execution: RecoveryExecution) -> list[Risk]:
-    """Return the risk of wiping these nodes, if that erases files which the user has not given up."""
+    """Return the risk of wiping these nodes, if that erases files without the user's consent."""
     at_risk = [talos for talos in nodes if not talos.has_etcd_volume]
     if not at_risk:
         return []
