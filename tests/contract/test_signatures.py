@@ -13,6 +13,7 @@ import pytest
 from etcd_dr.adapters.signatures import SshSignatures
 from etcd_dr.adapters.sshsig import from_armor, to_armor
 from etcd_dr.config.model import TrustSection
+from etcd_dr.config.store_keys import StoreKeys
 from etcd_dr.domain.signatures import SIGNATURE_NAMESPACE_PREFIX, SignatureStatus, SignedRecord, Signer
 from etcd_dr.errors import ToolFailed
 from fakes.events import RecordingEvents
@@ -83,7 +84,7 @@ def test_signatures_interoperate_with_ssh_keygen(
         f'operator@prod namespaces="{SIGNATURE_NAMESPACE_PREFIX}*" {Signer.parse(public).key}\n'
     )
     trust = TrustSection(signers_files=(tmp_path / "allowed_signers",), signing_key=key)
-    signatures = SshSignatures(trust, RecordingEvents())
+    signatures = SshSignatures(StoreKeys(trust), RecordingEvents())
 
     def ssh_keygen_accepts(record: SignedRecord, record_path: str) -> bool:
         (tmp_path / "sig").write_text(to_armor(record.signature))
@@ -118,7 +119,9 @@ def test_signs_through_the_agent_if_only_a_public_key_is_configured(
     """With agent forwarding, the private key does not have to be on this machine."""
     key = generate_key(tmp_path / "key", "ed25519")
     public = (tmp_path / "key.pub").rename(tmp_path / "operator.pub")
-    signatures = SshSignatures(TrustSection(signers=(public.read_text(),), signing_key=public), RecordingEvents())
+    signatures = SshSignatures(
+        StoreKeys(TrustSection(signers=(public.read_text(),), signing_key=public)), RecordingEvents()
+    )
     with pytest.raises(ToolFailed, match="ssh-agent does not have the matching private key"):
         signatures.sign(RECORD, record_path=RECORD_PATH)
 
@@ -158,7 +161,7 @@ def test_prompts_for_the_passphrase_only_once(
     monkeypatch.setenv("SSH_ASKPASS_REQUIRE", "force")
     before = key.read_bytes()
     trust = TrustSection(signers=((tmp_path / "key.pub").read_text(),), signing_key=key)
-    signatures = SshSignatures(trust, RecordingEvents())
+    signatures = SshSignatures(StoreKeys(trust), RecordingEvents())
 
     signed = [SignedRecord.of(signatures.sign(RECORD, record_path=RECORD_PATH)) for _ in range(3)]
 

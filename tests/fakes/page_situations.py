@@ -23,7 +23,6 @@ def healthy_cluster(observation: Observation | None = None) -> ClusterState:
     return replace(
         state,
         cluster="prod",
-        terms=replace(state.terms, trusts_signers=False),
         report=recent_health_report(observation or example_observation(), "prod"),
     )
 

@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
 from etcd_dr.config.model import TrustSection
+from etcd_dr.config.store_keys import StoreKeys
 from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.ports.signatures import Signatures
 from etcd_dr.wiring.stores import open_store
@@ -50,4 +51,4 @@ def make_signatures(
         signing_key=signing.key_file if signing is not None else None,
     )
     section = StoreSection.model_validate({"name": "any", "directory": {"path": directory}})
-    return open_store(section, fake_context(), trust).signatures
+    return open_store(section, fake_context(), StoreKeys(trust)).signatures

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from builders.command_line import CommandLine, CommandResult
 from etcd_dr.config.model import TrustSection
+from etcd_dr.config.store_keys import StoreKeys
 from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.signatures import SignedRecord
@@ -87,7 +88,7 @@ class SignedStore:
     def open(self, *, signing: SigningUser | None = None, trusting: Sequence[SigningUser] | None = None) -> ObjectStore:
         section = StoreSection.model_validate({"name": "any", "directory": {"path": self.directory / "store"}})
         trust = TrustSection(signers=self._signers(trusting), signing_key=signing.key_file if signing else None)
-        return open_store(section, fake_context(), trust)
+        return open_store(section, fake_context(), StoreKeys(trust))
 
     def archive(self, *, signing: SigningUser | None = None, trusting: Sequence[SigningUser] | None = None) -> Archive:
         return Archive(self.open(signing=signing, trusting=trusting), LAYOUT, fake_context())

@@ -24,6 +24,7 @@ from etcd_dr.cli.recovery.pages import plan_page
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.terminal_dialog import TerminalDialog
 from etcd_dr.config.model import TrustSection
+from etcd_dr.config.store_keys import StoreKeys
 from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.recovery.assessment import QuorumStatus
@@ -127,7 +128,7 @@ class OtherMachine:
 
     def resume(self, plan: Plan, *flags: str, stdin: str | None = None) -> CommandResult:
         section = StoreSection.model_validate({"name": "main", "directory": {"path": self.cli.store}})
-        store = open_store(section, fake_context(), TrustSection())
+        store = open_store(section, fake_context(), StoreKeys(TrustSection()))
         StoreJournal(Archive(store, ClusterLayout("", "prod"), fake_context())).create(plan)
         selection = (plan.recovery_id, "--store", self.cli.store, "--cluster", "prod")
         return self.cli("recover", "resume", *selection, "--yes", "-o", "json", *flags, stdin=stdin)

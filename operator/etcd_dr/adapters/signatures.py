@@ -1,25 +1,31 @@
-"""Sign and verify records in the backup store according to the `trust` configuration.
+"""Sign and verify records in the backup store.
 
-The trusted signers are loaded when the store is opened, so that errors are reported early. The local signing key is
-always trusted. That key is loaded on first use, because read-only commands rarely need it.
+Signatures are required if the `trust` configuration or a key file lists a signer. Otherwise, they are required if a key
+that is derived from an identity has signed recent snapshots. The listed signers are loaded when the store is opened, so
+that errors are reported early. The local signing key is always trusted. That key is loaded on first use, because
+read-only commands rarely need it.
 
-If the signing key file cannot be opened, records are written unsigned and a warning is logged. This allows a recovery
-to run with a configuration that was copied to a machine without the key. If the file can be opened but has invalid
-content, an error is raised.
+A machine without a signing key file signs with a derived key, but only if that key is trusted. A recovery therefore
+never starts signing a store whose operator does not sign, which would make the operator's later snapshots untrusted.
+
+If there is no such key and the signing key file cannot be opened, records are written unsigned and a warning is logged.
+This allows a recovery to run with a configuration that was copied to a machine without the key. If the file can be
+opened but has invalid content, an error is raised.
 """
 
 from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from functools import cached_property
+from functools import cache, cached_property
 from pathlib import Path
 from threading import Lock
 from typing import TYPE_CHECKING
 
 from etcd_dr.adapters.context import NoEvents
+from etcd_dr.adapters.key_files import read_key_file
 from etcd_dr.adapters.local_files import read_user_file
 from etcd_dr.adapters.sshsig import SshSignature, to_armor
 from etcd_dr.domain.signatures import (
@@ -43,12 +49,16 @@ from etcd_dr.ports.signatures import CREATE_SIGNING_KEY_HINT, CachedSignatureChe
 if TYPE_CHECKING:
     # `snapshot list` avoids loading cryptography's key serialization and the configuration models.
     from etcd_dr.adapters.signing_key import SigningKey
-    from etcd_dr.config.model import TrustSection
+    from etcd_dr.config.store_keys import StoreKeys
 
 
 _ALLOWED_SIGNERS_LINE = re.compile(
     rf"(?P<names>\S+)\s+(?:(?P<options>.*\S)\s+)?(?P<key>(?:{'|'.join(map(re.escape, KEY_TYPES))})\s+\S+)"
 )
+
+
+RecentRecords = Callable[[], Iterable[tuple[SignedRecord, str]]]
+"""Returns a store's recent records with their signing paths, newest first. Raises StoreError."""
 
 
 class SshSignatures:
@@ -57,18 +67,28 @@ class SshSignatures:
     The constructor raises ConfigError or FileUnreadable if the trusted signers cannot be loaded.
     """
 
-    def __init__(self, section: TrustSection, events: EventSink) -> None:
-        self._section = section
-        self._events = events
-        self._configured_names = {signer.key: signer.name for signer in load_configured_signers(section)}
+    def __init__(self, keys: StoreKeys, events: EventSink, *, read_recent_records: RecentRecords = tuple) -> None:
+        self.expects_encryption = keys.expects_encryption
         self.check_cache: dict[str, CachedSignatureCheck] = {}
+        self._key_path = find_signing_key(keys)
+        self._events = events
+        self._read_recent_records = read_recent_records
+        self._identity_files = [read_key_file(path) for path in keys.identity_files]
+        self._listed_names = {signer.key: signer.name for signer in list_signers(keys)}
+        # A cached_property would not do: in Python 3.11, an unresponsive store would block it for all other stores.
+        self._derived_key_in_use = cache(self._find_derived_key_in_use)
         self._key_lock = Lock()
         self._is_key_loaded = False
         self._loaded_key: SigningKey | None = None
 
     @property
     def are_required(self) -> bool:
-        return self._section.has_signers
+        return bool(self._trusted_names)
+
+    @property
+    def signers(self) -> tuple[Signer, ...]:
+        names = self._local_names | self._trusted_names if self.are_required else {}
+        return tuple(Signer(key, name) for key, name in names.items())
 
     @property
     def public_key(self) -> str:
@@ -102,7 +122,7 @@ class SshSignatures:
     def trusts(self, key: str) -> SignatureCheck | None:
         if not self.are_required:
             return SIGNATURE_NOT_CHECKED
-        name = self._configured_names.get(key) or self._local_names.get(key)
+        name = self._trusted_names.get(key) or self._local_names.get(key)
         return SignatureCheck(SignatureStatus.SIGNED, name, key) if name is not None else None
 
     def known_key(self, record: SignedRecord, *, record_path: str) -> str:
@@ -125,6 +145,31 @@ class SshSignatures:
             raise no_signing_key_error()
         return to_armor(self._key.sign(body, namespace=purpose))
 
+    @property
+    def _trusted_names(self) -> dict[str, str]:
+        """Maps each trusted public key to its signer name."""
+        if self._listed_names or self._derived_key_in_use() is None:
+            return self._listed_names
+        return self._derived_names
+
+    @cached_property
+    def _derived_names(self) -> dict[str, str]:
+        return {signer.key: signer.name for file in self._identity_files for signer in file.signers()}
+
+    @cached_property
+    def _derived_keys(self) -> dict[str, SigningKey]:
+        return {key.public_key: key for file in self._identity_files for key in file.derive_keys()}
+
+    def _find_derived_key_in_use(self) -> SigningKey | None:
+        """Return the derived key that has signed the store most recently, if any."""
+        for record, record_path in self._read_recent_records() if self._derived_keys else ():
+            with suppress(ValueError):
+                signature = SshSignature.parse(record.signature)
+                key = self._derived_keys.get(signature.key_text)
+                if key and signature.is_valid_for(record.body, namespace=SIGNATURE_NAMESPACE_PREFIX + record_path):
+                    return key
+        return None
+
     @cached_property
     def _local_names(self) -> dict[str, str]:
         """Maps the local public key to its signer name.
@@ -132,7 +177,7 @@ class SshSignatures:
         The mapping is empty if the key cannot be loaded, because read-only commands must work without it.
         """
         with suppress(EtcdDrError):
-            if (signer := load_local_signer(self._section, NoEvents())) is not None:
+            if (signer := load_local_signer(self._key_path, NoEvents())) is not None:
                 return {signer.key: signer.name}
         return {}
 
@@ -145,25 +190,56 @@ class SshSignatures:
             return self._loaded_key
 
     def _read_key(self) -> SigningKey | None:
-        if (path := self._section.signing_key) is None:
-            return None
+        if self._key_path is None:
+            return self._choose_derived_key()
         from etcd_dr.adapters.signing_key import read_signing_key  # noqa: PLC0415 - loads more of cryptography
 
         try:
-            return read_signing_key(path, events=self._events)
+            return read_signing_key(self._key_path, events=self._events)
         except FileUnreadable as error:
             if not isinstance(error.__cause__, OSError):
                 raise
-            self._events.emit("signing_key.not_at_hand", level="warning", file=str(path), reason=error.message)
-            return None
+            if (key := self._choose_derived_key()) is None:
+                path = str(self._key_path)
+                self._events.emit("signing_key.not_at_hand", level="warning", file=path, reason=error.message)
+            return key
+
+    def _choose_derived_key(self) -> SigningKey | None:
+        """Return a trusted derived key. Of several keys, the operator is most likely to trust the one in use."""
+        trusted = [key for public_key, key in self._derived_keys.items() if public_key in self._trusted_names]
+        if len(trusted) > 1 and self._derived_key_in_use() in trusted:
+            return self._derived_key_in_use()
+        return trusted[0] if trusted else None
 
 
-def load_local_signer(section: TrustSection, events: EventSink) -> Signer | None:
-    if section.signing_key is None:
+def find_signing_key(keys: StoreKeys) -> Path | None:
+    """Return the configured signing key file, or the default file if it is an operator key."""
+    if keys.trust is not None and keys.trust.signing_key is not None:
+        return keys.trust.signing_key
+    default = keys.default_signing_key
+    return default if default is not None and read_key_file(default).requires_signatures else None
+
+
+def list_signers(keys: StoreKeys) -> tuple[Signer, ...]:
+    """Return the signers that the configuration and the key files list. Raises ConfigError or FileUnreadable."""
+    signers: list[Signer] = []
+    for path in filter(None, (find_signing_key(keys), *keys.identity_files)):
+        file = read_key_file(path)
+        if file.requires_signatures or keys.starts_signing:
+            signers += file.signers()
+    if keys.trust is not None:
+        signers += map(Signer.parse, keys.trust.signers)  # already validated by `TrustSection`
+        for path in keys.trust.signers_files:
+            signers += _read_signers_file(path)
+    return tuple({signer.key: signer for signer in signers}.values())
+
+
+def load_local_signer(path: Path | None, events: EventSink) -> Signer | None:
+    if path is None:
         return None
     from etcd_dr.adapters.signing_key import read_signing_key  # noqa: PLC0415 - loads more of cryptography
 
-    return signer_for_key(read_signing_key(section.signing_key, events=events).public_key, section.signing_key)
+    return signer_for_key(read_signing_key(path, events=events).public_key, path)
 
 
 def signer_for_key(public_key: str, path: Path) -> Signer:
@@ -175,23 +251,6 @@ def signer_for_key(public_key: str, path: Path) -> Signer:
         if signer.key == public_key:
             return signer
     return Signer.parse(public_key)
-
-
-def trusted_signers(section: TrustSection | None, events: EventSink) -> tuple[Signer, ...]:
-    """Return the trusted signers, including the local key, or an empty tuple if signatures are not required."""
-    if section is None or not section.has_signers:
-        return ()
-    local = None
-    with suppress(FileUnreadable):
-        local = load_local_signer(section, events)
-    signers_by_key = {signer.key: signer for signer in (local, *load_configured_signers(section)) if signer is not None}
-    return tuple(signers_by_key.values())
-
-
-def load_configured_signers(section: TrustSection) -> Iterator[Signer]:
-    yield from map(Signer.parse, section.signers)  # already validated by `TrustSection`
-    for path in section.signers_files:
-        yield from _read_signers_file(path)
 
 
 def _read_signers_file(path: Path) -> Iterator[Signer]:

@@ -233,6 +233,11 @@ class Ed25519SigningKey:
         self._key = key
         self.public_key = _public_key_text(key)
 
+    @property
+    def private_text(self) -> str:
+        """The private key in OpenSSH format."""
+        return self._key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()).decode()
+
     def sign(self, message: bytes, *, namespace: str) -> bytes:
         return sign(message, self._key, namespace=namespace)
 
@@ -302,8 +307,8 @@ class EncryptedSigningKey:
 
 def generate_key_pair() -> tuple[str, str]:
     """Generate an Ed25519 key pair, and return the public and private keys in OpenSSH format."""
-    key = Ed25519PrivateKey.generate()
-    return _public_key_text(key), key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()).decode()
+    key = Ed25519SigningKey(Ed25519PrivateKey.generate())
+    return key.public_key, key.private_text
 
 
 def read_signing_key(path: Path, *, events: EventSink, program: SshKeygen | None = None) -> SigningKey:

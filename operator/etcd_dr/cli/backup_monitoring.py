@@ -133,7 +133,7 @@ def watch(
         context = replace(invocation.context(cancellation, with_events=False), progress=progress)
         location = _resolve_location(invocation, place, stack)
         target = location.target
-        result_store = open_store(target.require_store(), context, target.trust)
+        result_store = open_store(target.require_store(), context, target.store_keys)
         store = stack.enter_context(closing(with_external_backups(result_store, target, context)))
         archive = Archive(store, layout_of(target.require_store(), target.name or ""), context)
         ports = ConfiguredToolset(target, context, archive, environ=invocation.environment).with_identities()

@@ -221,10 +221,10 @@ def open_selected_store(target: Target, context: Context) -> Iterator[tuple[Targ
     from etcd_dr.wiring.stores import open_store, open_target_store
 
     if target.copies:  # The copies must remain usable if the main store's credentials are lost.
-        with closing(open_or_defer(target.stores[0], context, target.trust)) as store:
+        with closing(open_or_defer(target.stores[0], context, target.store_keys)) as store:
             yield target, store
         return
-    resolved = choose_store(target, open_store=lambda section: open_store(section, context, target.trust))
+    resolved = choose_store(target, open_store=lambda section: open_store(section, context, target.store_keys))
     with closing(open_target_store(resolved, context)) as store:
         yield resolved, store
 

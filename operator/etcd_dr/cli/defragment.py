@@ -84,7 +84,9 @@ def defragment(invocation: Invocation, *, when_needed: bool, dry_run: bool, yes:
             )
         else:
             access = stack.enter_context(open_cluster(invocation, context, by_members=True, all_stores=True))
-            unselected = open_archives(target.unselected_stores, context, cluster=access.cluster, trust=target.trust)
+            unselected = open_archives(
+                target.unselected_stores, context, cluster=access.cluster, keys=target.store_keys
+            )
             archive = with_more_stores(access.archive, stack.enter_context(unselected))
             snapshot_facts = SnapshotFactsReader(access.target, access.archive).read()
             cluster = access.cluster

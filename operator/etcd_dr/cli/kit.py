@@ -14,7 +14,6 @@ from etcd_dr.adapters.identity_files import known_keys
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.manual import Manual
 from etcd_dr.adapters.release_archive import find_release
-from etcd_dr.adapters.signatures import trusted_signers
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
@@ -160,7 +159,7 @@ def _collect_kit_facts(access: ClusterAccess) -> KitFacts:
         if manifest and manifest.control_plane_files
         else (),
         other_keys=needed_keys(catalog.snapshots, in_use=frozenset(recipients)),
-        signers=trusted_signers(target.trust, access.context.events),
+        signers=access.store.signatures.signers,
         covered_until=changes.covered_until if changes is not None else None,
         server=target.server if target.server is not None and target.server.token_file else None,
         next_recipients=() if next_recipients & set(recipients) else tuple(sorted(next_recipients)),

@@ -127,7 +127,7 @@ def open_snapshot_facts_reader(
         cluster = resolve_cluster_name(target, store, context, by_members=by_members)
     except StoreError as error:  # This error becomes a finding, and the members are still checked.
         open_error = error
-    store = store or stack.enter_context(closing(open_store(target.require_store(), context, target.trust)))
+    store = store or stack.enter_context(closing(open_store(target.require_store(), context, target.store_keys)))
     archive = cluster_archive(target, store, cluster, context)
     reader = SnapshotFactsReader(target, stack.enter_context(with_copies(archive, target)))
     reader.pending_error = open_error

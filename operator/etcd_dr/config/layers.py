@@ -46,6 +46,7 @@ from etcd_dr.config.fields import STRAY_CHARACTERS, format_field_errors
 from etcd_dr.config.helm_values import ChartSecrets
 from etcd_dr.config.model import Config, EncryptionSection, TrustSection
 from etcd_dr.config.node_flags import parse_nodes
+from etcd_dr.config.store_keys import default_signing_key
 from etcd_dr.config.store_location import location_of
 from etcd_dr.config.stores.argument import resolve_store
 from etcd_dr.config.stores.section import COMMAND_LINE_STORE_NAME, StoreSection
@@ -214,7 +215,7 @@ def _build_cluster_target(config: Config, cluster: ClusterSection) -> Target:
 
 def _build_base_target(config: Config, *, name: str | None, store: StoreSection | None) -> Target:
     target = Target(name=name, store=store, upload_grace=config.operator.upload_grace, **_shared_fields(config))
-    return target.replace(chart_secrets=config.chart_secrets)
+    return target.replace(chart_secrets=config.chart_secrets, default_signing_key=default_signing_key(config))
 
 
 def _shared_fields(section: Config | ClusterSection) -> dict[str, Any]:

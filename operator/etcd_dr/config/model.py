@@ -12,6 +12,7 @@ import re
 from collections.abc import Callable
 from datetime import timedelta
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
+from pathlib import Path
 from typing import Annotated, Literal, Self
 
 from pydantic import AfterValidator, Field, PlainSerializer, PrivateAttr, field_validator, model_validator
@@ -19,7 +20,16 @@ from pydantic import AfterValidator, Field, PlainSerializer, PrivateAttr, field_
 from etcd_dr.config.cluster import ClusterSection
 from etcd_dr.config.connections import suggest_ipv6_brackets
 from etcd_dr.config.durations import Duration, PositiveDuration, format_config_duration
-from etcd_dr.config.fields import ClusterName, CorrectableValue, FilePath, KeyFilePath, ListenAddress, Section, Text
+from etcd_dr.config.fields import (
+    CONFIG_DIRECTORY,
+    ClusterName,
+    CorrectableValue,
+    FilePath,
+    KeyFilePath,
+    ListenAddress,
+    Section,
+    Text,
+)
 from etcd_dr.config.helm_values import CHART_SECRETS, ChartSecrets
 from etcd_dr.config.store_location import location_of
 from etcd_dr.config.stores.section import StoreSection
@@ -30,7 +40,6 @@ NAMESPACE_PATTERN = r"^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$"
 
 Names are validated because special characters could alter the URL path of an API request.
 """
-RUNBOOKS = "https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks"
 _HEADER = re.compile(r"[A-Za-z0-9-]{1,64}", re.ASCII)
 _BASE_PATH = re.compile(r"(/[A-Za-z0-9._~-]+)*", re.ASCII)
 # A comma is a separator only before another key, because the comment of an SSH key can contain commas.
@@ -137,8 +146,9 @@ class NotificationSection(Section):
     """Timeout for the receiver's response."""
     attempts: int = Field(default=5, ge=1, le=10)
     """Maximum number of delivery attempts, including the first. The delay between attempts increases."""
-    runbook_url: str = RUNBOOKS
-    """Base URL for runbook links (<runbook_url>/<page>.md). If empty, notifications have no link."""
+    runbook_url: str = ""
+    """Base URL of your copy of docs/runbooks, for links (<runbook_url>/<page>.md). If empty, notifications have the
+    `etcd-dr docs` command that shows the runbook."""
 
     @field_validator("url", "runbook_url")
     @classmethod
@@ -272,18 +282,15 @@ class TrustSection(Section):
 
     signers: tuple[Text, ...] = ()
     """Public keys of the trusted signers, in `.pub` file format: ssh-ed25519 AAAA… operator@prod. List both keys during
-    a key rotation. If this and `signers_files` are empty, everything in the store is trusted, regardless of who wrote
-    it."""
+    a key rotation. The signers that the signing key file and the identity files list are trusted too. If no signer is
+    listed anywhere, everything in the store is trusted, regardless of who wrote it."""
     signers_files: tuple[KeyFilePath, ...] = ()
     """Files with one public key per line."""
     signing_key: KeyFilePath | None = None
-    """Key that this machine signs with. Specify a private key from `etcd-dr config keygen --signing` or ssh-keygen,
-    or the public key of a key in an ssh agent or a hardware token. A passphrase is requested interactively, so the operator
-    needs a key without one."""
-
-    @property
-    def has_signers(self) -> bool:
-        return bool(self.signers or self.signers_files)
+    """Key that this machine signs with. Specify a private key from `etcd-dr config keygen` or ssh-keygen, or the
+    public key of a key in an ssh agent or a hardware token. A passphrase is requested interactively, so the operator
+    needs a key without one. Defaults to the operator key `signing.key` next to the configuration file, and then to the
+    key that is derived from the age identity."""
 
     _split = field_validator("signers", mode="before")(_make_splitter(_SIGNER_SEPARATOR))
 
@@ -341,7 +348,7 @@ class Config(Section):
     stores: tuple[StoreSection, ...] = ()
     encryption: EncryptionSection = EncryptionSection.model_construct()
     trust: TrustSection | None = None
-    """If unset, snapshots are not signed, and everything in the store is trusted, regardless of who wrote it."""
+    """Needed only for signing keys that are not derived from the age identity."""
     compression: CompressionSection = CompressionSection.model_construct()
     scratch_dir: FilePath | None = None
     """Directory for scratch copies of the database. Defaults to the system's temporary directory."""
@@ -361,6 +368,12 @@ class Config(Section):
     """If unset, the operator does not use the Kubernetes API. In the chart, `{}` is enough to enable it."""
 
     _chart_secrets: ChartSecrets | None = PrivateAttr(default=None)
+    _directory: Path | None = PrivateAttr(default=None)
+
+    @property
+    def directory(self) -> Path | None:
+        """The directory of the configuration file."""
+        return self._directory
 
     @property
     def chart_secrets(self) -> ChartSecrets | None:
@@ -369,6 +382,7 @@ class Config(Section):
     def model_post_init(self, context: object) -> None:
         if isinstance(context, dict):
             self._chart_secrets = context.get(CHART_SECRETS)
+            self._directory = context.get(CONFIG_DIRECTORY)
 
     @model_validator(mode="after")
     def _check(self) -> Self:

@@ -32,6 +32,7 @@ from etcd_dr.config.cluster import (
 from etcd_dr.config.connections import ControlPlaneSection, EtcdSection, NodeSection, SshSection, TalosSection
 from etcd_dr.config.helm_values import ChartSecrets
 from etcd_dr.config.model import CompressionSection, EncryptionSection, ToolsSection, TrustSection
+from etcd_dr.config.store_keys import StoreKeys
 from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.domain.layout import DEFAULT_CLUSTER_NAME
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, NodeSetup
@@ -140,7 +141,7 @@ class Target:
     """The reason why `etcd` is None although the configuration specifies endpoints."""
     encryption: EncryptionSection = field(default_factory=EncryptionSection.model_construct)
     trust: TrustSection | None = None
-    """The signing key and trusted signers. If None, records are not signed and signatures are not checked."""
+    default_signing_key: Path | None = None
     compression: CompressionSection = field(default_factory=CompressionSection.model_construct)
     scratch_dir: Path | None = None
     state_dir: Path | None = None
@@ -155,6 +156,11 @@ class Target:
     def stores(self) -> tuple[ClusterStore, ...]:
         """The main store, followed by the copies. Raises ConfigError if no store is configured."""
         return (ClusterStore(self.require_store(), self.retention, self.store_doubt), *self.copies)
+
+    @property
+    def store_keys(self) -> StoreKeys:
+        encryption = self.encryption
+        return StoreKeys(self.trust, encryption.identity_files, self.default_signing_key, encryption.enabled, self.name)
 
     @property
     def has_encryption_keys(self) -> bool:

@@ -19,6 +19,7 @@ from functools import partial
 from etcd_dr.adapters.context import steady_seconds
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.config.model import Config
+from etcd_dr.config.store_keys import StoreKeys
 from etcd_dr.config.target import Target
 from etcd_dr.domain.copies.lag import StoreCondition
 from etcd_dr.domain.snapshots.pin import Pin
@@ -191,10 +192,10 @@ def make_controllers(
         for store in target.stores:
             remember_store_directory(store.section, context.events)
         if target.copies:  # a misconfigured store must not prevent backups to the other stores
-            return stack.enter_context(open_archives(target.stores, context, cluster=name, trust=config.trust))
+            return stack.enter_context(open_archives(target.stores, context, cluster=name, keys=target.store_keys))
         section = target.require_store()
         if section.name not in stores:
-            stores[section.name] = stack.enter_context(closing(open_store(section, context, config.trust)))
+            stores[section.name] = stack.enter_context(closing(open_store(section, context, StoreKeys.of(config))))
         return (Archive(stores[section.name], layout_of(section, name), context),)
 
     def make_controller(name: str, target: Target, *, verified_fraction: float) -> ClusterController:

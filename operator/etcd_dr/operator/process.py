@@ -25,10 +25,12 @@ from apscheduler.triggers.date import DateTrigger
 
 from etcd_dr import __version__
 from etcd_dr.adapters.context import SystemClock, collect_garbage_regularly, configure_allocator
+from etcd_dr.adapters.signatures import SshSignatures
 from etcd_dr.concurrency import DaemonThreadPool, start_task
 from etcd_dr.config.cluster import ClusterSection
 from etcd_dr.config.layers import resolve_all
 from etcd_dr.config.model import Config, StatusPageSection
+from etcd_dr.config.store_keys import StoreKeys
 from etcd_dr.domain.snapshots.schedule import CronSchedule
 from etcd_dr.errors import ConfigError, Failure
 from etcd_dr.operator.backup_monitoring import ExternalBackupJob
@@ -48,7 +50,6 @@ from etcd_dr.operator.store_check import CHECK_INTERVAL, describe_problem, find_
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.operator import HintPresenter, Leadership
 from etcd_dr.wiring.members import mass_deletion_thresholds
-from etcd_dr.wiring.stores import make_signatures
 from etcd_dr.wiring.toolset import make_encoder
 from etcd_dr.workflows.readiness.settings import drill_schedule
 
@@ -121,7 +122,7 @@ class OperatorProcess:
                 make_encoder(target.require_recipients(), target.compression, tools=target.tools)
             if target.etcd is not None and target.etcd.skips_tls_verification:
                 context.events.emit("members.unchecked", level="warning", cluster=target.name)
-        if own_key := make_signatures(config.trust, context.events).public_key:
+        if own_key := SshSignatures(StoreKeys.of(config), context.events).public_key:
             context.events.emit("signing_key.in_use", key=own_key)  # users copy this key to trust.signers
         self.board = StatusBoard(
             initial_cluster_state(target, now=context.clock.now(), reading_interval=config.operator.catalog_interval)

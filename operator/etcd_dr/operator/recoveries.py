@@ -545,7 +545,7 @@ def _open_session(
     with ExitStack() as stack:
         # The copies must remain usable if the main store's credentials are lost.
         store = (
-            open_or_defer(target.stores[0], context, target.trust)
+            open_or_defer(target.stores[0], context, target.store_keys)
             if target.copies
             else open_target_store(target, context)
         )

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Protocol
 
-from etcd_dr.domain.signatures import SIGNATURE_NOT_CHECKED, SignatureCheck, SignedRecord
+from etcd_dr.domain.signatures import SIGNATURE_NOT_CHECKED, SignatureCheck, SignedRecord, Signer
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import ShellCommand, hint
 
@@ -37,7 +37,18 @@ class Signatures(Protocol):
 
     A signature is valid only for one `record_path`, which is the record's path in the store, beginning with the cluster
     name. Key files are read only once. All methods are thread-safe.
+
+    If an identity file has no signer comment, the store determines whether its key is in use. The first use of any
+    member can then raise StoreError.
     """
+
+    @property
+    def signers(self) -> tuple[Signer, ...]:
+        """The trusted signers, including the local key. The tuple is empty if signatures are not required."""
+
+    @property
+    def expects_encryption(self) -> bool:
+        """Whether an unencrypted snapshot that follows encrypted ones is untrusted, unless it has a trusted signature."""
 
     @property
     def are_required(self) -> bool:
@@ -102,8 +113,12 @@ class NoSignatures:
     """The default `Signatures` implementation, which signs nothing and accepts every record."""
 
     are_required = False
+    signers: tuple[Signer, ...] = ()
     check_cache: dict[str, CachedSignatureCheck] = {}  # noqa: RUF012 - The cache stays empty.
     public_key = ""
+
+    def __init__(self, *, expects_encryption: bool = False) -> None:
+        self.expects_encryption = expects_encryption
 
     def check_can_sign(self) -> None:
         pass

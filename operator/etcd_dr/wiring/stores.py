@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING
 
 from etcd_dr.adapters.stores.extras import requires_extra
@@ -10,18 +13,19 @@ from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.ports.context import Context, EventSink
 from etcd_dr.ports.object_store import ObjectStore
-from etcd_dr.ports.signatures import NO_SIGNATURES, Signatures
+from etcd_dr.ports.signatures import NO_SIGNATURES, NoSignatures, Signatures
+from etcd_dr.workflows.archive import Archive, RecordCache
 
 if TYPE_CHECKING:
-    from etcd_dr.config.model import TrustSection
+    from etcd_dr.config.store_keys import StoreKeys
     from etcd_dr.config.target import Target
     from etcd_dr.workflows.external_backups.store import ExternalBackupStore
 
 
 def open_store(
-    section: StoreSection, context: Context, trust: TrustSection | None, *, allow_empty_segments: bool = False
+    section: StoreSection, context: Context, keys: StoreKeys | None, *, allow_empty_segments: bool = False
 ) -> ObjectStore:
-    """Open a store that signs and verifies records according to `trust`. The caller must close it.
+    """Open a store that signs and verifies records with `keys`. The caller must close it.
 
     Set `allow_empty_segments` to read object keys that contain `//`, which other backup tools can write. Raises
     ConfigError if the CA bundle, credentials, SSE-C key or trusted signers cannot be loaded.
@@ -64,7 +68,7 @@ def open_store(
         )
     else:
         raise AssertionError(f"no adapter for store type {section.kind}")
-    store.signatures = make_signatures(trust, context.events)
+    store.signatures = make_signatures(keys, context.events, store, prefix=section.prefix)
     return store
 
 
@@ -80,7 +84,7 @@ def remember_store_directory(section: StoreSection, events: EventSink) -> None:
 
 def open_target_store(target: Target, context: Context) -> ObjectStore:
     """Open the target's store, including any external backups. The caller must close it."""
-    store = open_store(target.require_store(), context, target.trust)
+    store = open_store(target.require_store(), context, target.store_keys)
     return store if target.watched_store is None else with_external_backups(store, target, context)
 
 
@@ -101,13 +105,27 @@ def with_external_backups(store: ObjectStore, target: Target, context: Context) 
     return ExternalBackupStore(store, files, layout_of(target.require_store(), target.name or ""))
 
 
-def make_signatures(trust: TrustSection | None, events: EventSink) -> Signatures:
-    """Create the signer and verifier for stored records. The private key is read on first use."""
-    if trust is None or (trust.signing_key is None and not trust.has_signers):
+def make_signatures(keys: StoreKeys | None, events: EventSink, store: ObjectStore, *, prefix: str) -> Signatures:
+    """Create the signer and verifier for a store's records. The private key and the store are read on first use."""
+    if keys is None:
         return NO_SIGNATURES
+    has_default_key = keys.default_signing_key is not None and os.path.exists(keys.default_signing_key)  # noqa: PTH110
+    if keys.trust is None and not keys.identity_files and not has_default_key:
+        return NoSignatures(expects_encryption=keys.expects_encryption)
     from etcd_dr.adapters.signatures import SshSignatures
+    from etcd_dr.workflows.snapshots.recent_signers import read_recent_records
 
-    return SshSignatures(trust, events)
+    read_records = partial(read_recent_records, store, prefix=prefix, cluster=keys.cluster)
+    return SshSignatures(keys, events, read_recent_records=read_records)
+
+
+def with_keys(archive: Archive, keys: StoreKeys) -> Archive:
+    """Switch the archive's open stores to other keys. The result has no cached signature checks."""
+    archive.store.signatures = make_signatures(
+        keys, archive.context.events, archive.store, prefix=archive.layout.prefix
+    )
+    copies = tuple(copy if copy.is_temporary else with_keys(copy, keys) for copy in archive.copies)
+    return replace(archive, cache=RecordCache(), copies=copies)
 
 
 def layout_of(section: StoreSection, cluster: str) -> ClusterLayout:

@@ -21,6 +21,7 @@ from etcd_dr.adapters.signatures import SshSignatures
 from etcd_dr.adapters.signing_key import SshKeygen, read_signing_key
 from etcd_dr.adapters.sshsig import SshSignature
 from etcd_dr.config.model import TrustSection
+from etcd_dr.config.store_keys import StoreKeys
 from etcd_dr.errors import ConfigError, EtcdDrError, FileUnreadable, ToolFailed
 from fakes.events import RecordingEvents
 from fakes.pipes import pipe_with
@@ -135,7 +136,9 @@ def test_own_key_is_trusted_without_being_listed(tmp_path: Path) -> None:
     write_file(tmp_path / "key.pub", f"{PUBLIC} operator@prod\n".encode())
 
     def trusted(signing_key: Path) -> list[bool]:
-        signatures = SshSignatures(TrustSection(signers=(other,), signing_key=signing_key), RecordingEvents())
+        signatures = SshSignatures(
+            StoreKeys(TrustSection(signers=(other,), signing_key=signing_key)), RecordingEvents()
+        )
         return [signatures.trusts(public_key) is not None for public_key in (other, PUBLIC)]
 
     assert trusted(key) == [True, True]
@@ -158,13 +161,13 @@ def test_rejects_an_invalid_signers_file(tmp_path: Path, line: str, message: str
     section = TrustSection(signers_files=(write_file(tmp_path / "signers", line.encode()),))
 
     with pytest.raises(ConfigError, match=message):
-        SshSignatures(section, RecordingEvents())
+        SshSignatures(StoreKeys(section), RecordingEvents())
 
 
 def test_reports_a_missing_signers_file(tmp_path: Path) -> None:
     """Otherwise, every record in the store would appear to be forged."""
     with pytest.raises(EtcdDrError, match="cannot read the trusted signers file"):
-        SshSignatures(TrustSection(signers_files=(tmp_path / "gone",)), RecordingEvents())
+        SshSignatures(StoreKeys(TrustSection(signers_files=(tmp_path / "gone",))), RecordingEvents())
 
 
 def test_signing_key_in_a_pipe_can_be_read_repeatedly() -> None:

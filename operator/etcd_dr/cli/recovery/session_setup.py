@@ -117,7 +117,7 @@ def open_session(
         if store is not None:
             section = target.require_store()
             unselected = stack.enter_context(
-                open_archives(target.unselected_stores, context, cluster=cluster, trust=target.trust)
+                open_archives(target.unselected_stores, context, cluster=cluster, keys=target.store_keys)
             )
             selected = Archive(store, layout_of(section, cluster), context, name=section.name if unselected else "")
             archive = stack.enter_context(with_copies(selected, target))

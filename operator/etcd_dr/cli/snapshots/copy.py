@@ -79,7 +79,7 @@ def copy(invocation: Invocation, *, snapshots: tuple[str, ...], to: str, dry_run
         section = _resolve_destination(invocation, access, to)
         sources = _select_sources(access, section)
         only = _select_snapshots(invocation, sources, snapshots) if snapshots else None
-        with closing(open_store(section, context, access.target.trust)) as store:
+        with closing(open_store(section, context, access.target.store_keys)) as store:
             archive = Archive(store, layout_of(section, access.cluster), context, name=store_label(section))
             configured = find_cluster_destination(invocation, section, archive)
             destination = configured or CopyDestination(archive)

@@ -14,6 +14,7 @@ from pathlib import Path
 import click
 
 from etcd_dr.adapters.context import SystemClock
+from etcd_dr.adapters.key_files import derive_signing_key, format_operator_key, format_signer_comments
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.parameters import READABLE_PATH
@@ -37,6 +38,9 @@ Add the public key to the configuration wherever snapshots are taken, or specify
 encryption:
   recipients:
     - {public}"""
+_HOW_TO_USE_OPERATOR_KEY = """
+
+Wrote the operator's signing key to {operator_key}. The operator needs it, because {file} rejects unsigned snapshots."""
 _HOW_TO_SIGN = """\
 Wrote the private key to {file} and the public key to {public_file}.
 
@@ -64,9 +68,15 @@ _NO_KEY_HINT = "No key was generated. Run the same command again."
     help="Write the private key to this file.",
 )
 @click.option(
+    "--operator-key",
+    type=READABLE_PATH,
+    metavar="FILE",
+    help="Also write the operator's signing key to this file. The private key then rejects unsigned snapshots.",
+)
+@click.option(
     "--signing",
     is_flag=True,
-    help="Generate a key pair for signing snapshots, so that forged snapshots can be detected.",
+    help="Generate a separate key pair for signing snapshots, instead of a key for encryption.",
 )
 @click.option(
     "--show-public-key",
@@ -81,7 +91,13 @@ _NO_KEY_HINT = "No key was generated. Run the same command again."
 )
 @pass_invocation
 def keygen(
-    invocation: Invocation, *, file: Path | None, signing: bool, public_of: Path | None, post_quantum: bool
+    invocation: Invocation,
+    *,
+    file: Path | None,
+    operator_key: Path | None,
+    signing: bool,
+    public_of: Path | None,
+    post_quantum: bool,
 ) -> None:
     """Generate a key pair for encrypting or signing snapshots.
 
@@ -90,14 +106,17 @@ def keygen(
     snapshots cannot be decrypted. With --to, the private key is written to a file and the public key is printed. An
     existing file is never overwritten.
 
-    With --signing, the command generates a signing key pair. Keep the private key on the machine that saves snapshots.
+    With --operator-key, the same private key also protects against forged snapshots. The command derives a key from it
+    with which the operator can sign but not decrypt. You do not need to keep a copy of the operator's key.
+
+    With --signing, the command generates a separate signing key pair. Keep the private key on the machine that saves snapshots.
     Give the public key (FILE.pub) to everyone who restores snapshots. Keys from ssh-keygen also work.
 
     Examples:
-      # Generate an encryption key
-      etcd-dr config keygen --to etcd-dr.key
+      # Generate the key for a cluster, and the operator's signing key
+      etcd-dr config keygen --to etcd-dr.key --operator-key signing.key
 
-      # Generate a signing key
+      # Generate a separate signing key
       etcd-dr config keygen --signing --to signing.key
 
       # Print the public key of an existing private key
@@ -113,6 +132,12 @@ def keygen(
             subject="--post-quantum",
             next_step="Specify only one of these options.",
         )
+    if operator_key is not None and (signing or file is None):
+        raise UsageError(
+            "this option requires --to, and cannot be combined with --signing",
+            subject="--operator-key",
+            next_step=hint("Run:", ShellCommand("etcd-dr config keygen --to etcd-dr.key --operator-key signing.key")),
+        )
     public, private = _generate_signing_pair() if signing else _generate_encryption_pair(post_quantum=post_quantum)
     if file is None:
         invocation.note(f"Public key: {public}")
@@ -126,9 +151,13 @@ def keygen(
         document = SigningKeyDocument(file=str(file), public_key_file=str(public_file), signer=public)
         instructions = _HOW_TO_SIGN.format(file=file, public_file=public_file, path=file.absolute(), public=public)
     else:
-        _write_new_files({file: (private, 0o600)})
-        document = EncryptionKeyDocument(file=str(file), recipient=public)
+        files = {file: (private, 0o600)}
         instructions = _HOW_TO_ENCRYPT.format(file=file, public=public)
+        if operator_key is not None:
+            files = _with_operator_key(file, private, operator_key)
+            instructions += _HOW_TO_USE_OPERATOR_KEY.format(file=file, operator_key=operator_key)
+        _write_new_files(files)
+        document = EncryptionKeyDocument(file=str(file), recipient=public)
 
     def print_key() -> None:
         invocation.screen.write(f"{public}\n")  # Only the key goes to standard output, for use in $(...).
@@ -172,6 +201,17 @@ def _generate_encryption_pair(*, post_quantum: bool) -> tuple[str, str]:
         identity = str(key)
     now = format_rfc3339(SystemClock().now())  # Avoid `invocation.context()`: the configuration may not exist yet.
     return public, f"# created: {now}\n# public key: {public}\n{identity}\n"
+
+
+def _with_operator_key(file: Path, private: str, operator_key: Path) -> dict[Path, tuple[str, int]]:
+    """Return the identity file with its signer comment, and the operator's key file."""
+    if file == operator_key:
+        raise UsageError("the two keys need separate files", subject=f"--operator-key {operator_key}")
+    key = derive_signing_key(find_identity_entries(private)[0].text)
+    return {
+        file: (format_signer_comments([key.public_key]) + private, 0o600),
+        operator_key: (format_operator_key(key, [key.public_key]), 0o600),
+    }
 
 
 def _generate_signing_pair() -> tuple[str, str]:

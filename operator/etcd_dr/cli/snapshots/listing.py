@@ -321,7 +321,7 @@ def _find_nearby_clusters(invocation: Invocation, access: ClusterAccess) -> Iter
     parent = section.directory.path.parent if section.directory is not None else None
     if parent is not None and is_directory(parent / FORMAT_VERSION):
         parent_section = section.model_copy(update={"directory": DirectorySection(path=parent), "prefix": ""})
-        with closing(open_store(parent_section, access.context, access.target.trust)) as store:
+        with closing(open_store(parent_section, access.context, access.target.store_keys)) as store:
             for layout in find_nearby_clusters(store, prefix="", cluster="", levels=0):
                 url = store.url(layout.root)
                 yield _NearbyCluster(layout.cluster, url, shlex.quote(url))

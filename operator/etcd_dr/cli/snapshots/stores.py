@@ -37,7 +37,9 @@ def open_stores(invocation: Invocation, context: Context) -> AbstractContextMana
 def with_unselected_stores(access: ClusterAccess) -> Iterator[Archive]:
     """Extend the archive with the stores that `--store` excluded."""
     target = access.target
-    with open_archives(target.unselected_stores, access.context, cluster=access.cluster, trust=target.trust) as others:
+    with open_archives(
+        target.unselected_stores, access.context, cluster=access.cluster, keys=target.store_keys
+    ) as others:
         yield (
             replace(access.archive, name=store_label(target.require_store()), copies=others)
             if others

@@ -66,7 +66,6 @@ class ReadinessSettings:
     drill_max_age: timedelta | None = None
     thresholds: Thresholds = field(default_factory=Thresholds)
     keeps_control_plane_files: bool = False
-    trusts_signers: bool = True
     reading_max_age: timedelta = timedelta(minutes=30)
     mass_deletion_hold: timedelta = timedelta(days=7)
     is_external: bool = False

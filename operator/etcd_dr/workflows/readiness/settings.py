@@ -179,7 +179,6 @@ def readiness_settings(
         drill_max_age=drill_max_age(target, now=now),
         thresholds=Thresholds().with_overrides(target.health.thresholds),
         keeps_control_plane_files=target.control_plane_files.is_enabled,
-        trusts_signers=target.trust is not None and target.trust.has_signers,
         mass_deletion_hold=target.mass_deletion.alert_duration,
         reading_max_age=max(_MAX_MISSED_REFRESHES * reading_interval, _MIN_STALE_AGE),
         is_external=target.external_backups is not None,

@@ -92,7 +92,7 @@ def readiness_reasons(catalog: Catalog, **settings: bool) -> dict[str, Severity]
 
 
 def test_missing_signatures_block_readiness_only_if_signers_are_configured() -> None:
-    assert readiness_reasons(catalog_of(FIRST), trusts_signers=False) == {"signature.not_asked": Severity.INFO}
+    assert readiness_reasons(catalog_of(FIRST)) == {"signature.not_asked": Severity.INFO}
     assert readiness_reasons(signature_checked_catalog(FIRST)) == {"signature.none": Severity.CRITICAL}
     assert readiness_reasons(signature_checked_catalog(signed(FIRST))) == {}
 

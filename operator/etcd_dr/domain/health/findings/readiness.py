@@ -27,6 +27,7 @@ from etcd_dr.domain.readiness.dry_runs import unresolved_failure, valid_passes
 from etcd_dr.domain.readiness.ownership import MISMATCH_HINT
 from etcd_dr.domain.readiness.redundancy import SnapshotPresence, evaluate_redundancy
 from etcd_dr.domain.retention.policy import forecast_retention
+from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.clones import CLONE_HINT, describe_clone
 from etcd_dr.domain.snapshots.deletion_advice import restore_hint
 from etcd_dr.domain.snapshots.evaluation import evaluate_drills, evaluate_newest, with_external_hint
@@ -404,7 +405,7 @@ def _peer_urls(snapshot: Snapshot) -> set[str]:
 
 
 def _signing_advice(facts: ReadinessFacts) -> str:
-    if not facts.settings.trusts_signers:
+    if facts.source is None or facts.source.signature.status is SignatureStatus.NOT_CHECKED:
         return ""
     return "The result counts only if it is signed. If that machine has no signing key, add --signing-key FILE."
 
@@ -783,7 +784,7 @@ def verification_level(facts: ReadinessFacts, source: Snapshot) -> Iterator[Rule
     )
 )
 def no_trusted_signer(facts: ReadinessFacts) -> Iterator[RuleMatch]:
-    if not facts.settings.trusts_signers and facts.source is not None:
+    if facts.source is not None and facts.source.signature.status is SignatureStatus.NOT_CHECKED:
         next_step = hint(
             "Generate a signing key, then add its public key to trust.signers:",
             ShellCommand("etcd-dr config keygen --signing --to signing.key"),
