@@ -22,6 +22,7 @@ from etcd_dr.hints import ShellCommand, hint
 _ENVIRONMENT_FILE = "/etc/etcd-dr/environment"
 _SHUTDOWN_MARGIN = timedelta(seconds=10)
 # The service runs as root because root owns etcd's client keys, but it can write only to the configured directories.
+# CAP_CHOWN lets it give new files to the owner of a directory store.
 # Temporary files go to /var/tmp, because /tmp may be a tmpfs that is too small for the database.
 _UNIT_TEMPLATE = """\
 # Runs the etcd-dr operator on this machine. To install and start the unit, run:
@@ -49,7 +50,7 @@ TimeoutStopSec={stop_seconds}
 KillMode=mixed
 
 NoNewPrivileges=yes
-CapabilityBoundingSet=CAP_DAC_READ_SEARCH CAP_DAC_OVERRIDE
+CapabilityBoundingSet=CAP_DAC_READ_SEARCH CAP_DAC_OVERRIDE CAP_CHOWN
 ProtectSystem=strict
 ProtectHome=read-only
 PrivateTmp=yes

@@ -29,6 +29,7 @@ DEFAULT_CLUSTER_NAME = "default"
 
 _TIME = re.compile(r"\d{8}T\d{6}Z", re.ASCII)
 _ID = re.compile(r"(?P<time>\d{8}T\d{6}Z)-(?P<token>[0-9a-f]{12})", re.ASCII)
+_BACKUP_DATA_KEY = re.compile(rf"(.*/)?{FORMAT_VERSION}/[^/]+/(snapshots/[^/]+/{DATA_NAME}|changes/[^/]+/[^/]+)")
 _CLUSTER_NAME = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
 
 
@@ -45,6 +46,11 @@ def parse_compact_time(text: str) -> datetime:
 
 def is_cluster_name(text: str) -> bool:
     return bool(_CLUSTER_NAME.fullmatch(text)) and ".." not in text
+
+
+def is_backup_data(key: str) -> bool:
+    """Return whether an object is a snapshot's database or a change log segment, as opposed to a record."""
+    return bool(_BACKUP_DATA_KEY.fullmatch(key))
 
 
 @dataclass(frozen=True, slots=True, order=True)

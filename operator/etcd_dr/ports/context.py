@@ -99,6 +99,8 @@ class Context:
     cancellation: Cancellation
     fail_fast: bool = False
     """Whether connections to unreachable addresses should fail quickly, because a user is waiting."""
+    keeps_disk_reserve: bool = True
+    """Whether large local writes must leave disk space for etcd. A recovery has its own disk budget instead."""
 
     def with_cancellation(self, cancellation: Cancellation) -> Context:
         return replace(self, cancellation=cancellation)

@@ -222,6 +222,14 @@ class BucketStore(Protocol):
 
 
 @runtime_checkable
+class LimitedStore(Protocol):
+    """A store that knows its free space."""
+
+    def usable_bytes(self) -> int | None:
+        """Return the space that remains for backups, or None if it is unknown."""
+
+
+@runtime_checkable
 class DeletionProbe(Protocol):
     """A check for `config check`, which the adapter of every store type implements."""
 

@@ -69,7 +69,7 @@ def check_members(target: Target, context: Context) -> None:
     connector.connect(connector.endpoints[0]).close()
 
 
-def make_scratch(target: Target) -> ScratchSpace:
+def make_scratch(target: Target, *, keeps_reserve: bool = True) -> ScratchSpace:
     from etcd_dr.adapters.scratch import DirectoryScratch, MemoryScratch
 
     if not target.scratch:

@@ -19,7 +19,10 @@ _STORE_NAME = "(the specified backup)"
 
 
 def open_temporary_archive(directory: Path, cluster: str, context: Context, cleanup: ExitStack) -> Archive:
-    store = cleanup.enter_context(closing(DirectoryObjectStore(directory, clock=context.clock, tokens=context.tokens)))
+    store = DirectoryObjectStore(
+        directory, clock=context.clock, tokens=context.tokens, keeps_reserve=context.keeps_disk_reserve
+    )
+    cleanup.enter_context(closing(store))
     return Archive(store, ClusterLayout("", cluster), context, name=_STORE_NAME, is_temporary=True)
 
 

@@ -4,6 +4,9 @@ An upload is first written to `.uploads/<key>~<start time>-<random>`. This file 
 to clean up after a crashed process. When the upload is committed, the file is synced and then linked or renamed to its
 final path. Linking and renaming are reliable on NFS, unlike lock files, flock and O_APPEND.
 
+Backups leave a reserve of disk space (`disk_reserve.py`), which records can use. Whatever root creates in another user's
+store is handed over to that user (`ownership.py`).
+
 Listings skip symbolic links, special files, `lost+found` and names that are not valid keys. If a directory is
 unreadable, an error is raised, so that a partial listing is never mistaken for a complete one.
 
@@ -26,6 +29,9 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
+from etcd_dr.adapters.disk_reserve import StoreReserve, require_reserve
+from etcd_dr.adapters.ownership import hand_over
+from etcd_dr.adapters.stores.directory_owner import StoreOwner, explain_denial, find_owner, hand_over_backups
 from etcd_dr.adapters.stores.mount_guard import MountGuard
 from etcd_dr.adapters.stores.object_keys import (
     is_valid_key,
@@ -35,7 +41,7 @@ from etcd_dr.adapters.stores.object_keys import (
     validate_prefix,
 )
 from etcd_dr.adapters.stores.probe import DELETE_CHECK_NAME
-from etcd_dr.domain.layout import format_compact_time, parse_compact_time
+from etcd_dr.domain.layout import FORMAT_VERSION, format_compact_time, is_backup_data, parse_compact_time
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import (
     ObjectExists,
@@ -140,12 +146,14 @@ class FileTree:
     """File operations that are confined to a root directory.
 
     Paths are sequences of validated segments, and symbolic links are never followed. New directories have mode 0700 and
-    are synced to disk.
+    are synced to disk. The backups are in the folder `FORMAT_VERSION` under `prefix`.
     """
 
-    def __init__(self, root: Path, guard: MountGuard | None = None) -> None:
+    def __init__(self, root: Path, guard: MountGuard | None = None, prefix: str = "") -> None:
         self.root = root.absolute()
         self._guard = guard
+        self._backup_folders = (*filter(None, prefix.split("/")), FORMAT_VERSION)
+        self._repaired_for_uid = 0
 
     def url(self, key: str = "") -> str:
         return f"file://{self.root}/{key}"
@@ -164,10 +172,14 @@ class FileTree:
         """
         number = error.errno or 0
         mapping = next((mapping for mapping in _ERRNO_MAPPINGS if number in mapping.errnos), _ERRNO_MAPPINGS[-1])
+        message = mapping.message
+        next_step = mapping.next_step.format(root=quote(str(self.root)), place=quote(str(self.root / key)))
+        if mapping.error_type is StoreDenied:
+            message, next_step = explain_denial(self.root, (key, f"{_UPLOADS}/{key}")) or (message, next_step)
         return mapping.error_type(
-            f"{mapping.message}: {error.strerror or error}",
+            f"{message}: {error.strerror or error}",
             subject=self.url(key),
-            next_step=mapping.next_step.format(root=quote(str(self.root)), place=quote(str(self.root / key))),
+            next_step=next_step,
             context={"errno": errno.errorcode.get(number, str(number))},
         )
 
@@ -182,8 +194,9 @@ class FileTree:
         try:
             if self._guard is not None:
                 self._guard.raise_if_unmounted(folder)
+            owner = self._prepare_hand_over(folder) if create else None
             for segment in folders:
-                child = _open_subdirectory(folder, segment, create=create)
+                child = self._create_subdirectory(folder, segment, owner) if create else _open_folder(folder, segment)
                 os.close(folder)
                 folder = child
             yield folder
@@ -199,6 +212,17 @@ class FileTree:
             with contextlib.suppress(FileNotFoundError), self.open_directory(path[:-1], create=True) as folder:
                 return action(folder, path[-1])
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
+
+    def create_file(self, folder: int, name: str) -> int:
+        """Create a private file, and return its descriptor."""
+        root = self._open_root()
+        try:
+            owner = self._prepare_hand_over(root)
+        finally:
+            os.close(root)
+        descriptor = os.open(name, _CREATE_FLAGS, 0o600, dir_fd=folder)
+        self._hand_over_or_remove(descriptor, owner, remove=lambda: os.unlink(name, dir_fd=folder))
+        return descriptor
 
     def remove(self, path: Sequence[str]) -> None:
         """Durably delete a file, then remove any empty parent directories."""
@@ -234,13 +258,54 @@ class FileTree:
                 yield entry_from_stat(parent_prefix + name, file_stat)
                 continue
             try:
-                child = _open_subdirectory(folder, name[:-1], create=False)
+                child = _open_folder(folder, name[:-1])
                 try:
                     yield from self._walk_directory(child, parent_prefix + name, "", on_omitted)
                 finally:
                     os.close(child)
             except OSError as error:
                 self._raise_unless_missing(error, parent_prefix + name)
+
+    def _create_subdirectory(self, folder: int, name: str, owner: StoreOwner | None) -> int:
+        is_new = False
+        try:
+            os.lstat(name, dir_fd=folder)
+        except FileNotFoundError:
+            with contextlib.suppress(FileExistsError):
+                os.mkdir(name, 0o700, dir_fd=folder)
+                is_new = True
+        child = _open_folder(folder, name)
+        if is_new:
+            self._hand_over_or_remove(child, owner, remove=lambda: os.rmdir(name, dir_fd=folder))
+        try:
+            sync_folder(folder)  # The creator of an existing directory may not have synced it yet.
+        except OSError:
+            os.close(child)
+            raise
+        return child
+
+    def _prepare_hand_over(self, root: int) -> StoreOwner | None:
+        """If root writes to another user's store, return that user, and hand over what root has left there earlier."""
+        owner = find_owner(root, self._backup_folders) if os.geteuid() == 0 else None
+        if owner is not None and owner.directory.st_uid != self._repaired_for_uid:
+            hand_over_backups(root, self._backup_folders, owner.directory, skipped_folders=owner.depth)
+            hand_over_backups(root, (_UPLOADS, *self._backup_folders), owner.directory)
+            self._repaired_for_uid = owner.directory.st_uid
+        return owner
+
+    def _hand_over_or_remove(self, descriptor: int, owner: StoreOwner | None, *, remove: Callable[[], None]) -> None:
+        if owner is None or hand_over(descriptor, owner.directory) or not owner.is_only_user:
+            return
+        os.close(descriptor)
+        with contextlib.suppress(OSError):
+            remove()
+        uid = owner.directory.st_uid
+        raise StoreDenied(
+            f"the store belongs to user {uid}, who could not use the new files, because root can neither change "
+            "their owner nor set an ACL",
+            subject=self.url(),
+            next_step=f"Run the command as user {uid}, or with the capability CAP_CHOWN.",
+        )
 
     def _open_root(self) -> int:
         try:
@@ -309,14 +374,7 @@ def sync_folder(folder: int) -> None:
             raise
 
 
-def _open_subdirectory(folder: int, segment: str, *, create: bool) -> int:
-    if create:
-        try:
-            os.lstat(segment, dir_fd=folder)
-        except FileNotFoundError:
-            with contextlib.suppress(FileExistsError):
-                os.mkdir(segment, 0o700, dir_fd=folder)
-        sync_folder(folder)  # The creator of an existing directory may not have synced it yet.
+def _open_folder(folder: int, segment: str) -> int:
     return os.open(segment, _DIRECTORY_FLAGS | os.O_NOFOLLOW, dir_fd=folder)
 
 
@@ -331,8 +389,11 @@ class DirectoryObjectStore(FileTree):
         tokens: TokenSource,
         prefix: str = "",
         guard: MountGuard | None = None,
+        keeps_reserve: bool = True,
     ) -> None:
-        super().__init__(section if isinstance(section, Path) else section.path, guard)
+        super().__init__(section if isinstance(section, Path) else section.path, guard, prefix)
+        self._reserve = StoreReserve((self.root.joinpath(*self._backup_folders), self.root / _UPLOADS), clock)
+        self._keeps_reserve = keeps_reserve
         self._clock = clock
         self._tokens = tokens
         self._prefix = prefix
@@ -347,6 +408,10 @@ class DirectoryObjectStore(FileTree):
 
     def advice(self) -> str:
         return ""
+
+    def usable_bytes(self) -> int | None:
+        with self.translate_errors(), self.open_directory(()) as root:
+            return self._reserve.usable_bytes(root)
 
     def put(self, key: str, body: bytes, *, if_absent: bool) -> StoreEntry:
         upload = self.begin_upload(key)
@@ -365,9 +430,7 @@ class DirectoryObjectStore(FileTree):
             upload.abort()
         path = [*key.split("/")[:-1], f".write-check-{self._tokens.token()}"]
         with self.translate_errors(key):
-            os.close(
-                self.create_with_parents(path, lambda folder, name: os.open(name, _CREATE_FLAGS, 0o600, dir_fd=folder))
-            )
+            os.close(self.create_with_parents(path, self.create_file))
             self.remove(path)
 
     def check_read_back(self) -> None:
@@ -382,13 +445,16 @@ class DirectoryObjectStore(FileTree):
             self.open_directory(parents) as parent,
         ):
             with contextlib.suppress(FileExistsError):
-                os.close(os.open(DELETE_CHECK_NAME, _CREATE_FLAGS, 0o600, dir_fd=parent))
+                os.close(self.create_file(parent, DELETE_CHECK_NAME))
             os.unlink(DELETE_CHECK_NAME, dir_fd=parent)
 
     def begin_upload(self, key: str) -> DirectoryUpload:
         validate_key(key, store=self.url())
         has_links = self.guarantees().put_if_absent
-        return DirectoryUpload(self, key, token=self._new_token(), has_links=has_links)
+        require_space = None
+        if self._keeps_reserve:
+            require_space = self._reserve.require if is_backup_data(key) else require_reserve
+        return DirectoryUpload(self, key, token=self._new_token(), has_links=has_links, require_space=require_space)
 
     def get(self, key: str, *, limit_bytes: int) -> bytes:
         with self._open_object(key) as (descriptor, entry):
@@ -532,22 +598,32 @@ class DirectoryUpload:
     """An unbuffered upload to a directory store.
 
     If the file system has no hard links, `commit` falls back to a non-atomic existence check followed by a rename.
+    `require_space` is called with the descriptor and the size of each write, and can raise OSError.
     """
 
-    def __init__(self, tree: FileTree, key: str, *, token: str, has_links: bool) -> None:
+    def __init__(
+        self,
+        tree: FileTree,
+        key: str,
+        *,
+        token: str,
+        has_links: bool,
+        require_space: Callable[[int, int], None] | None = None,
+    ) -> None:
         self.staging_path = _staging_path(key, token)
         self._tree = tree
         self._key = key
         self._has_links = has_links
+        self._require_space = require_space
         with tree.translate_errors(key):
-            self._descriptor = tree.create_with_parents(
-                self.staging_path, lambda folder, name: os.open(name, _CREATE_FLAGS, 0o600, dir_fd=folder)
-            )
+            self._descriptor = tree.create_with_parents(self.staging_path, tree.create_file)
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         self._raise_if_closed()
         remaining = memoryview(data).cast("B")
         with self._tree.translate_errors(self._key):
+            if self._require_space is not None:
+                self._require_space(self._descriptor, len(remaining))
             while remaining:
                 remaining = remaining[os.write(self._descriptor, remaining) :]
 

@@ -18,6 +18,7 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 
+from etcd_dr.adapters.ownership import inherit_owner
 from etcd_dr.domain.layout import FORMAT_VERSION
 from etcd_dr.errors import StoreUnreachable
 
@@ -41,9 +42,12 @@ class MountGuard:
 
     def remember_across_restarts(self) -> None:
         """Create the file in which all guards of this store remember its directory. Raises OSError."""
-        self._state_file.parent.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._state_file.parent.mkdir(mode=0o700, exist_ok=True)
+        for folder in reversed(self._state_file.parents):
+            if not folder.is_dir():
+                folder.mkdir(mode=0o700, exist_ok=True)
+                inherit_owner(folder)
         self._state_file.touch(mode=0o600)
+        inherit_owner(self._state_file)
 
     def raise_if_unmounted(self, root_descriptor: int) -> None:
         status = os.fstat(root_descriptor)

@@ -55,6 +55,7 @@ class SnapshotFacts:
     can_enable_change_log: bool = False
     defragmentations: tuple[Defragmentation, ...] = ()
     lifecycle_problems: tuple[Finding, ...] = ()
+    capacity_problems: tuple[Finding, ...] = ()
     stores: tuple[StoreCondition, ...] = ()
     """The operator's view of each store, which is more detailed than `catalog.stores`."""
     monitored_since: datetime | None = None

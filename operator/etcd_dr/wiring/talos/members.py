@@ -31,5 +31,7 @@ def connect_to_nodes(target: Target, context: Context, nodes: TalosNodes, *, is_
     from etcd_dr.adapters.talos.members import TalosConnector
 
     etcd = connect_etcd(target.etcd, context) if target.etcd is not None else None
-    scratch = make_scratch(target) if target.require_talos().compare_copies and etcd is None else None
+    scratch = None
+    if target.require_talos().compare_copies and etcd is None:
+        scratch = make_scratch(target, keeps_reserve=context.keeps_disk_reserve)
     return TalosConnector(nodes, etcd, scratch, is_lenient=is_lenient)

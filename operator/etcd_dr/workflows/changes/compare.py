@@ -48,7 +48,8 @@ class ChangeDigests:
     """A thread-safe collection of digests of recorded changes, which are compared with the next snapshot.
 
     If there are too many digests to keep in memory, they are moved to unnamed temporary files in `directory`, which
-    defaults to the system's temporary directory. The methods that the change recorder calls never raise exceptions.
+    defaults to the system's temporary directory. `require_space` is called with a file's descriptor and size, and can
+    raise OSError. The methods that the change recorder calls never raise exceptions.
     """
 
     def __init__(
@@ -58,7 +59,9 @@ class ChangeDigests:
         late_after: timedelta = timedelta(seconds=30),
         max_changes: int = MAX_CHANGES,
         max_in_memory: int = MAX_CHANGES_IN_MEMORY,
+        require_space: Callable[[int, int], None] = lambda _descriptor, _size_bytes: None,
     ) -> None:
+        self._require_space = require_space
         self._directory = directory
         self._max_changes = max_changes
         self._max_in_memory = max_in_memory
@@ -201,6 +204,7 @@ class ChangeDigests:
         block = merge_blocks(self._in_memory)
         try:
             with TemporaryFile(dir=self._directory) as file:
+                self._require_space(file.fileno(), block.rows.nbytes)
                 file.write(block.rows.data)
                 file.flush()
                 mapped = mmap.mmap(file.fileno(), block.rows.nbytes, prot=mmap.PROT_READ)

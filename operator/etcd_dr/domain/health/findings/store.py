@@ -27,6 +27,7 @@ from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import EndpointObservation
 from etcd_dr.domain.readiness.objectives import RECORD_CHANGES, ObjectiveStatus
 from etcd_dr.domain.retention import lifecycle
+from etcd_dr.domain.snapshots import capacity
 from etcd_dr.domain.snapshots.deletion_advice import describe_location, restore_hint
 from etcd_dr.domain.snapshots.evaluation import (
     evaluate_access,
@@ -125,6 +126,18 @@ def lifecycle_rules(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:
         # `config check` warns about a missing permission, but it must not make the cluster appear unhealthy.
         severity = Severity.INFO if finding.code == lifecycle.UNKNOWN else finding.severity
         yield replace(_with_store(finding, facts), severity=severity)
+
+
+@rule.store(
+    FindingCode(
+        capacity.NEARLY_FULL,
+        "warning",
+        "With the current schedule and retention settings, a directory store will be full within a week.",
+        "Add disk space, or set a retention policy that keeps fewer snapshots.",
+    )
+)
+def store_nearly_full(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:
+    yield from facts.capacity_problems
 
 
 @rule.store(
