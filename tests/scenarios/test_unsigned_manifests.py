@@ -3,28 +3,23 @@
 from __future__ import annotations
 
 import json
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from builders.environment import ALICE
-from builders.recovery import OTHER_LOCK, RecoveryHarness, make_empty_plan
+from builders.recovery import OTHER_LOCK, RecoveryHarness
 from etcd_dr.adapters.control_plane_files import LocalControlPlaneFileSource, NodeControlPlaneFileSource
 from etcd_dr.cli.recovery.nodes import _newest_manifest, _with_stored_platform
 from etcd_dr.config.connections import ControlPlaneSection
-from etcd_dr.config.model import EncryptionSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.candidate import MissingControlPlaneFiles
-from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.signatures import SignedRecord
 from etcd_dr.domain.snapshots.file_coverage import IDENTITY_FILES
-from etcd_dr.domain.snapshots.keys import NO_KEYS, AvailableKeys
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import RecoveryLocked
 from etcd_dr.workflows.control_plane_files import ControlPlaneFileRequest, find_missing_control_plane_files
-from etcd_dr.workflows.recovery.planning.encryption import encryption_warnings, inherit_encryption
 from etcd_dr.workflows.snapshots.sign import attest_snapshot, check_for_signing
 from fakes.codec import FakeEncoder
 from fakes.signers import SigningUser, make_signatures
@@ -166,40 +161,6 @@ def test_unsigned_manifest_does_not_describe_the_cluster_if_the_trusted_snapshot
 
 def test_unsigned_manifest_describes_the_cluster_if_none_is_trusted(recovery: SignedRecovery) -> None:
     assert _newest_manifest(recovery.archive).id == recovery.snapshot.manifest.id
-
-
-# The recipients
-
-
-def plan_for(snapshot: Snapshot, *, trusts_unsigned: bool = False) -> Plan:
-    plan = make_empty_plan()
-    trusted = (str(snapshot.id),) if trusts_unsigned else ()
-    return plan.replace(facts=plan.facts.replace(snapshot_id=str(snapshot.id)), trusted_unsigned=trusted)
-
-
-def derived_encryption(recovery: SignedRecovery, plan: Plan, keys: AvailableKeys = NO_KEYS) -> EncryptionSection:
-    return inherit_encryption(EncryptionSection(), plan, recovery.archive, replace(recovery.ports, available_keys=keys))
-
-
-@pytest.mark.parametrize(("trusts_unsigned", "recipient"), [(False, ALICE), (True, MALLORY)])
-def test_unsigned_manifest_chooses_the_recipients_only_with_trust_unsigned(
-    recovery: SignedRecovery, trusts_unsigned: bool, recipient: str
-) -> None:
-    recovery.save_signed()
-    plan = plan_for(recovery.save_unsigned(recipient=MALLORY), trusts_unsigned=trusts_unsigned)
-
-    assert derived_encryption(recovery, plan).recipients == (recipient,)
-
-
-def test_recipient_from_the_store_causes_a_warning_and_yields_to_an_identity(recovery: SignedRecovery) -> None:
-    plan = plan_for(recovery.save_unsigned(recipient=MALLORY), trusts_unsigned=True)
-
-    without_key = derived_encryption(recovery, plan)
-    with_key = derived_encryption(recovery, plan, AvailableKeys(frozenset([ALICE])))
-
-    [warning] = encryption_warnings(EncryptionSection(), without_key, keys=NO_KEYS, archive=None)
-    assert MALLORY in warning
-    assert with_key.recipients == (ALICE,)
 
 
 # The lock

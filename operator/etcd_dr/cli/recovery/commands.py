@@ -83,6 +83,7 @@ from etcd_dr.workflows.journal.status import read_recoveries, read_recovery
 from etcd_dr.workflows.journal.store import require_plan
 from etcd_dr.workflows.recovery.applications.check import check_workloads, has_workloads
 from etcd_dr.workflows.recovery.checks.consent import obtain_consents
+from etcd_dr.workflows.recovery.checks.recipients import settle_recipients_to_resume
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
 from etcd_dr.workflows.recovery.drafting import plan_for_later
 from etcd_dr.workflows.recovery.execution.foreign_data import describe_foreign_data, find_nodes_with_foreign_data
@@ -323,7 +324,7 @@ def run_recovery(
                 subject=f"plan {recovery_plan.short_digest}",
                 next_step=f"Select the plan's cluster with --cluster {recovery_plan.cluster}.",
             )
-        command = f"etcd-dr recover run{format_flags({'--plan': plan})}{choice.flags}"
+        command = f"etcd-dr recover run{format_flags({'--plan': plan, '--yes': yes})}{choice.flags}"
         request = RestoreRequest(choice=choice, command=command, yes=yes, offers_all_methods=True)
         with open_dialog(invocation, session, request, verbose=verbose) as dialog:
             if recovery_plan is None:
@@ -428,12 +429,17 @@ def resume(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
             )
         recovery_plan = require_plan(recovery_id, ports.journal)
         session.require_nodes(recovery_plan)
-        with_recipients = session.for_plan(recovery_plan)
         prior_progress = JournalProgress.of(ports.journal.entries(recovery_id))
-        ports = with_recipients.ports(trust_unsigned=options.trust_unsigned, confirm_manual_step=confirm_manual_step)
+        position = RecoveryPosition(recovery_plan, prior_progress)
+        can_ask = invocation.stdin.isatty() and not options.yes and invocation.output is OutputFormat.TABLE
+        command = f"etcd-dr recover resume {recovery_id}{format_flags({'--yes': options.yes})}"
+        ask = prompter.ask_for_recipients if can_ask else None
+        settle_recipients_to_resume(session, position, command=command, ask=ask)
+        ports = session.for_plan(recovery_plan).ports(
+            trust_unsigned=options.trust_unsigned, confirm_manual_step=confirm_manual_step
+        )
         if invocation.stdin.isatty():
-            if not options.yes and invocation.output is OutputFormat.TABLE:
-                position = RecoveryPosition(recovery_plan, prior_progress)
+            if can_ask:
                 _confirm_resume(invocation, position)
                 ports = _with_consents(session, position, ports, prompter)
             ports = platform_cli(recovery_plan.platform).confirm_changed_identities(

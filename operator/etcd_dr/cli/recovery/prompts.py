@@ -15,6 +15,7 @@ from etcd_dr.cli.process import STOP_WORDS, read_user_input
 from etcd_dr.cli.recovery.result_pages import instruction_part
 from etcd_dr.domain.recovery.checks.risks import Risk
 from etcd_dr.domain.recovery.steps import ManualStep
+from etcd_dr.domain.snapshots.recipients import RecipientChoice, RecipientOption
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import Cancelled, UsageError
 from etcd_dr.hints import ShellCommand, hint
@@ -93,6 +94,17 @@ class Prompter:
         draw(self.screen, "", hint_block(text, label="Confirmation required: "))
         if self.choose(risk.question, ("yes", "no"), default="no") != "yes":
             raise self._cancellation_error()
+
+    def ask_for_recipients(self, choice: RecipientChoice) -> RecipientOption:
+        options = {str(number): option for number, option in enumerate(choice.options, start=1)}
+        explanation = hint(
+            f"{choice.problem}.",
+            "Compare the keys with `encryption.recipients` in the operator's configuration. To use other keys, quit "
+            "and add --recipient KEY.",
+        )
+        lines = [f"{number}. Use {option.description}" for number, option in options.items()]
+        draw(self.screen, "", hint_block(explanation, label="Confirmation required: "), lines)
+        return options[self.choose("Choose the encryption of new snapshots", tuple(options))]
 
     def confirm_manual_step(self, step: ManualStep) -> bool:
         draw(self.screen, "", (f"Manual step required{f' on {step.node}' if step.node else ''}:", "strong"))

@@ -48,6 +48,7 @@ from etcd_dr.domain.recovery.checks.version_comparison import VersionComparison
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.method_choice import undeclared_members
 from etcd_dr.domain.recovery.steps import ManualStep
+from etcd_dr.domain.snapshots.recipients import RecipientChoice, RecipientOption
 from etcd_dr.domain.snapshots.selection import Selector
 from etcd_dr.domain.text import escape_unprintable, format_count, format_timestamp
 from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
@@ -195,6 +196,9 @@ class TerminalDialog:
     def ask_for_identity(self, error: EtcdDrError) -> Path | None:
         self._draw("", escape_unprintable(f"No available key can decrypt the snapshot: {error}"))
         return self._prompter.prompt("Enter the path to the age identity file, or press Enter to skip", _parse_key_path)
+
+    def ask_for_recipients(self, choice: RecipientChoice) -> RecipientOption:
+        return self._prompter.ask_for_recipients(choice)
 
     def ask_for_restore_point(self, *, until: datetime) -> Selector | None:
         self._draw("", f"You can restore to any point in time in the change log, up to {format_timestamp(until)}.")

@@ -87,16 +87,6 @@ class NeededKey:
         return hint(keep, "To decrypt these snapshots on this machine, also specify that key with --identity FILE.")
 
 
-def derive_recipients(keys: AvailableKeys, snapshot: Snapshot | None) -> tuple[str, ...]:
-    """Choose the age recipients for snapshots taken during a recovery when no recipients are configured.
-
-    The user's own public keys are preferred over the recipients in the snapshot's manifest, because a forged manifest
-    could list an attacker's key.
-    """
-    stored = recipients_of(snapshot.manifest.stages) if snapshot is not None else frozenset()
-    return tuple(sorted((keys.recipients & stored) or keys.recipients or stored))
-
-
 def unavailable_next_recipients(snapshots: Sequence[Snapshot], keys: AvailableKeys) -> frozenset[str]:
     """Return the newly configured age recipients if no private key is available for any of them.
 

@@ -17,8 +17,9 @@ from etcd_dr.domain.keys.history import PastQuery
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.undo import describe_request
 from etcd_dr.domain.keys.undo_jobs import UndoJob, UndoJobStatus, find_unfinished_job
-from etcd_dr.domain.snapshots.keys import AvailableKeys, derive_recipients
+from etcd_dr.domain.snapshots.keys import AvailableKeys
 from etcd_dr.domain.snapshots.manifest import recipients_of
+from etcd_dr.domain.snapshots.recipients import format_recipients
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import (
     Cancelled,
@@ -45,7 +46,7 @@ from etcd_dr.workflows.keys.undo_plan import open_revert_plan
 from etcd_dr.workflows.keys.undo_read import UndoCatalog, decode_key_range, read_undo_catalog
 from etcd_dr.workflows.keys.undo_save import SavedUndo, UndoOrigin, check_undo_store, save_outcome, save_undo
 from etcd_dr.workflows.snapshots.catalog import read_catalog
-from etcd_dr.workflows.snapshots.encryption import can_skip_encryption
+from etcd_dr.workflows.snapshots.encryption import apply_choice, derive_recipients
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,7 +205,7 @@ class UndoStore:
             return
         with self._require_record_if_destructive(plan):
             self._require_store()
-            recipients = recipients_of(self._tools.encoder.stages)
+            recipients = recipients_of(self._encoder.stages)
             check_undo_store(self._archive, plan.cluster_id)
             if recipients and not recipients & self._dependencies.keys.recipients:
                 self._note(
@@ -235,7 +236,7 @@ class UndoStore:
             self._require_store()
             archive = self._archive
             origin = UndoOrigin(request, self._user, pinned, resumes, undoes)
-            saved = save_undo(archive, plan, origin, encoder=self._tools.encoder)
+            saved = save_undo(archive, plan, origin, encoder=self._encoder)
             self._copy_to_all_stores(saved, self._dependencies.context)
         return saved
 
@@ -321,20 +322,29 @@ class UndoStore:
 
     @cached_property
     def _tools(self) -> UndoTools:
-        return self._dependencies.make_tools(self._choose_encryption())
+        return self._dependencies.make_tools(self._dependencies.encryption)
+
+    @cached_property
+    def _encoder(self) -> Encoder:
+        return self._dependencies.make_tools(self._choose_encryption()).encoder
 
     def _choose_encryption(self) -> EncryptionSection:
         encryption = self._dependencies.encryption
         if not encryption.enabled or encryption.recipients or encryption.recipients_files:
             return encryption
-        # As in a recovery, a user who specifies only an identity encrypts to that identity.
-        recipients = derive_recipients(self._dependencies.keys, None)
-        if not encryption.identity_files and can_skip_encryption(
-            encryption, read_catalog(self._archive, newest=1, with_hidden=False)
-        ):
+        catalog = read_catalog(self._archive, with_verifications=False, with_hidden=False)
+        choice = derive_recipients(
+            encryption, self._dependencies.keys, catalog, make_codec=self._dependencies.make_tools
+        )
+        if choice.is_unencrypted:
             self._warn("the stored snapshots are unencrypted, so the undo record is also unencrypted.")
-            return encryption.model_copy(update={"enabled": False})
-        return encryption.model_copy(update={"recipients": recipients})
+        elif choice.options and not choice.recipients:
+            advice = (f"To use {option.source}, add:{option.flags}" for option in choice.options)
+            raise ConfigError(choice.problem, subject="encryption.recipients", next_step=hint(*advice))
+        elif choice.options:
+            recipients = format_recipients(choice.recipients)
+            self._warn(f"the undo record is encrypted only to {recipients}: {choice.reason}.")
+        return apply_choice(encryption, choice)
 
     @cached_property
     def _catalog(self) -> UndoCatalog:

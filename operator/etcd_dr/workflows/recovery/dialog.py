@@ -18,6 +18,7 @@ from etcd_dr.domain.recovery.execution.journal import JournalEntry
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
 from etcd_dr.domain.recovery.steps import ManualStep
+from etcd_dr.domain.snapshots.recipients import RecipientChoice, RecipientOption
 from etcd_dr.domain.snapshots.selection import Selector
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
@@ -67,6 +68,8 @@ class PlanningDialog(Protocol):
 
     def ask_to_match_version(self, comparison: VersionComparison) -> bool:
         """Return whether the control plane should return to the version of the restore point."""
+
+    def ask_for_recipients(self, choice: RecipientChoice) -> RecipientOption: ...
 
 
 class RecoveryDialog(PlanningDialog, PlatformDialog, Protocol):

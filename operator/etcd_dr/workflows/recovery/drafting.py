@@ -19,6 +19,7 @@ from etcd_dr.domain.recovery.checks.version_plan import with_version_choice
 from etcd_dr.domain.recovery.inspection.kubernetes_layout import separate_writers
 from etcd_dr.domain.recovery.inspection.new_machines import lost_members
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.planning.operator_keys import with_operator_key_tasks
 from etcd_dr.domain.recovery.steps import ReplaceFiles
 from etcd_dr.errors import UsageError
 from etcd_dr.ports.control_plane import ControlPlane
@@ -76,6 +77,7 @@ def complete_plan(session: RecoverySession, draft: PlanDraft, options: PlanOptio
         planned_files = draft.versions.rollback_files
     plan = _with_environment_differences(session, plan, draft.result, planned_files)
     plan = session.platform_checks.adjust_differences(plan, session.ports)
+    plan = with_operator_key_tasks(plan, draft.result.catalog.value)
     session.check_encryption(plan)
     return plan
 

@@ -22,6 +22,7 @@ from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.checks.checked_plan import CheckedSteps, make_checked_plan
 from etcd_dr.workflows.recovery.checks.consent import obtain_consents
 from etcd_dr.workflows.recovery.checks.dry_run_record import record_dry_run
+from etcd_dr.workflows.recovery.checks.recipients import settle_recipients
 from etcd_dr.workflows.recovery.dialog import RecoveryDialog, RestoreRequest
 from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome, run_plan
 from etcd_dr.workflows.recovery.method_selection import choose_method, inspect_cluster, offer_precautions
@@ -114,7 +115,9 @@ def run_saved_plan(
     """Run a plan from a file. Its checks run as its first steps, so that it can be resumed after a failed check."""
     session.require_nodes(plan)
     session.check_encryption(plan)
-    CheckResults(raises=True).add(*check_environment(plan))  # Only a new plan can change this result.
+    checks = CheckResults(raises=True)
+    checks.add(*check_environment(plan))  # Only a new plan can change this result.
+    settle_recipients(session, plan, request, checks, dialog.ask_for_recipients)
     if not request.yes:
         dialog.show_plan(plan)
     consents = _accept_risks(session, plan, request, dialog)

@@ -8,9 +8,11 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cache
 from pathlib import Path
 from typing import Self
 
+from etcd_dr.config.model import EncryptionSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.recovery.assessment import QuorumStatus, UserDeclaration
 from etcd_dr.domain.recovery.execution.journal import RecoveryLock
@@ -19,6 +21,7 @@ from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.planning.method_choice import NO_CHOICE, RecoveryChoice
 from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.recipients import RecipientChoice, RecipientOption, format_recipients
 from etcd_dr.domain.snapshots.selection import trust_snapshots
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, FileUnreadable, UsageError
@@ -35,12 +38,14 @@ from etcd_dr.workflows.journal.status import find_interrupted_restore, select_re
 from etcd_dr.workflows.nodes.absent_machines import AbsentMachines
 from etcd_dr.workflows.nodes.compare import RestoreEnvironment
 from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult, AssessPorts, assess_cluster
-from etcd_dr.workflows.recovery.planning.encryption import encryption_warnings, inherit_encryption, lacks_recipients
+from etcd_dr.workflows.recovery.planning.encryption import lacks_recipients, read_operator_recipients
 from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview, build_overview
 from etcd_dr.workflows.recovery.planning.platform import PlatformChecks
 from etcd_dr.workflows.recovery.planning.proposal import current_plan_facts
 from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.toolset import RecoveryToolset
+from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.encryption import apply_choice, derive_recipients
 from etcd_dr.workflows.store_writes import with_more_stores
 
 _MAX_NEW_BACKUPS = 20
@@ -99,6 +104,8 @@ class RecoverySession(ABC):
     unselected_stores: tuple[Archive, ...] = ()
     absent: AbsentMachines = field(default_factory=AbsentMachines)
     backup_id: str = ""
+    _recipient_choices: dict[tuple[Path, ...], RecipientChoice] = field(default_factory=dict)
+    """The choice for each set of identities. Copies of the session share it, so that it cannot change after its check."""
 
     # The dependencies
 
@@ -192,9 +199,10 @@ class RecoverySession(ABC):
     def with_identity(self, path: Path) -> Self:
         encryption = self.target.encryption
         files = (*encryption.identity_files, path)
-        return replace(
-            self, target=replace(self.target, encryption=encryption.model_copy(update={"identity_files": files}))
-        )
+        return self._with_encryption(encryption.model_copy(update={"identity_files": files}))
+
+    def _with_encryption(self, encryption: EncryptionSection) -> Self:
+        return replace(self, target=replace(self.target, encryption=encryption))
 
     def _read_new_backups(self) -> str:
         store = self.stores.store if self.stores is not None else None
@@ -242,15 +250,45 @@ class RecoverySession(ABC):
 
     def check_encryption(self, plan: Plan) -> None:
         """Check in advance that the snapshots taken during the recovery can be encrypted."""
-        if not self.takes_snapshot(plan):
-            return
-        session = self._with_recipients_for(plan)
-        tools = session.toolset()
+        choice = self.recipient_choice(plan)
+        if not self.takes_snapshot(plan) or (choice is not None and choice.options):
+            return  # The user chooses the recipients when the plan runs.
+        tools = self._with_recipients_for(plan).toolset()
         ensure_configured(tools.encoder)
-        for warning in encryption_warnings(
-            self.target.encryption, session.target.encryption, keys=tools.available_keys, archive=self.own_stores
-        ):
-            self.warn(warning)
+        if choice is None:
+            return
+        keys = tools.available_keys
+        if choice.is_unencrypted:
+            self.warn(
+                "the stored snapshots are unencrypted, so this recovery also saves unencrypted snapshots. To "
+                "encrypt them, specify a public key with --recipient KEY."
+            )
+        elif keys.recipients.isdisjoint(choice.recipients) and not keys.opaque_identities:
+            self.warn(
+                f"like the newest snapshot, new snapshots will be encrypted to {format_recipients(choice.recipients)}. "
+                "If the private key is lost, specify another public key with --recipient KEY."
+            )
+
+    def recipient_choice(self, plan: Plan) -> RecipientChoice | None:
+        """Return the recipients for the plan's snapshots, or None if they are configured or not needed."""
+        encryption = self.target.encryption
+        stores = self.own_stores
+        if not lacks_recipients(encryption) or stores is None or not self.takes_snapshot(plan):
+            return None
+        if encryption.identity_files not in self._recipient_choices:
+            tools = self.toolset()
+            read_configured = cache(lambda: read_operator_recipients(self.control_plane, tools))
+            self._recipient_choices[encryption.identity_files] = derive_recipients(
+                encryption,
+                tools.available_keys,
+                read_catalog(stores).around(plan.facts.snapshot_id),
+                make_codec=lambda section: self._with_encryption(section).toolset(),
+                is_configured=lambda recipient: " ".join(recipient.split()[:2]) in read_configured(),
+            )
+        return self._recipient_choices[encryption.identity_files]
+
+    def choose_recipients(self, option: RecipientOption) -> None:
+        self._recipient_choices[self.target.encryption.identity_files] = RecipientChoice.of(option)
 
     def for_plan(self, plan: Plan) -> Self:
         """Return the session with which to run or resume a plan."""
@@ -262,12 +300,8 @@ class RecoverySession(ABC):
         return replace(self, no_store_writes=True) if plan is not None and plan.is_store_foreign else self
 
     def _with_recipients_for(self, plan: Plan) -> Self:
-        encryption = self.target.encryption
-        stores = self.own_stores
-        if not lacks_recipients(encryption) or stores is None or not self.takes_snapshot(plan):
-            return self
-        derived = inherit_encryption(encryption, plan, stores, self.toolset())
-        return replace(self, target=self.target.replace(encryption=derived))
+        choice = self.recipient_choice(plan)
+        return self if choice is None else self._with_encryption(apply_choice(self.target.encryption, choice))
 
     def takes_snapshot(self, plan: Plan) -> bool:
         return not self.no_store_writes and any(step.kind == "take-snapshot" for step in plan.steps)

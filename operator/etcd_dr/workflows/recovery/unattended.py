@@ -8,6 +8,7 @@ from etcd_dr.domain.recovery.checks.version_comparison import VersionComparison
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.method_choice import NO_CHOICE, RecoveryChoice
 from etcd_dr.domain.recovery.planning.planner import choose_candidate
+from etcd_dr.domain.snapshots.recipients import RecipientChoice, RecipientOption
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.checks.checked_plan import make_checked_plan
 from etcd_dr.workflows.recovery.dialog import PlanningDialog, RestoreRequest
@@ -25,6 +26,9 @@ class _NoDialog(PlanningDialog):
 
     def ask_to_match_version(self, comparison: VersionComparison) -> bool:
         return False
+
+    def ask_for_recipients(self, choice: RecipientChoice) -> RecipientOption:
+        raise choice.error("etcd-dr restore")
 
 
 def plan_unattended(session: RecoverySession, overview: RecoveryOverview, choice: RecoveryChoice = NO_CHOICE) -> Plan:

@@ -2,23 +2,63 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Protocol
+
 from etcd_dr.config.model import EncryptionSection
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.keys import AvailableKeys, derive_recipients
-from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.keys import AvailableKeys
+from etcd_dr.domain.snapshots.recipients import RecipientChoice, choose_recipients
+from etcd_dr.errors import Cancelled, EtcdDrError
+from etcd_dr.ports.codec import Decoder, Encoder
+
+_PROBE = b"etcd-dr"
 
 
-def derive_encryption(
-    section: EncryptionSection, keys: AvailableKeys, catalog: Catalog, restored: Snapshot | None
-) -> EncryptionSection:
-    """Return `section` with the user's own key, the key of the stored snapshots, or no encryption if they have none."""
-    recipients = derive_recipients(keys, restored) or derive_recipients(keys, catalog.newest)
-    if not recipients and can_skip_encryption(section, catalog):
-        return section.model_copy(update={"enabled": False})
-    return section.model_copy(update={"recipients": recipients})
+class Codec(Protocol):
+    @property
+    def encoder(self) -> Encoder: ...
+
+    @property
+    def decoder(self) -> Decoder: ...
 
 
-def can_skip_encryption(section: EncryptionSection, catalog: Catalog) -> bool:
-    """Return whether the newest snapshot is unencrypted and nothing in the user's settings calls for encryption."""
-    is_requested = "enabled" in section.model_fields_set or bool(section.identity_files)
-    return not is_requested and catalog.newest is not None and not catalog.newest.is_encrypted
+def derive_recipients(
+    section: EncryptionSection,
+    keys: AvailableKeys,
+    catalog: Catalog,
+    *,
+    make_codec: Callable[[EncryptionSection], Codec],
+    is_configured: Callable[[str], bool] = lambda _: False,
+) -> RecipientChoice:
+    """Choose the recipients for `section`. `is_configured` returns whether the cluster's operator has a recipient."""
+
+    def is_confirmed(recipient: str) -> bool:
+        if is_configured(recipient):
+            return True
+        # An identity with a passphrase or a plugin does not reveal its public key.
+        codec = make_codec(apply_choice(section, RecipientChoice((recipient,))))
+        return bool(keys.opaque_identities) and _can_decrypt(codec)
+
+    is_requested = "enabled" in section.model_fields_set or bool(section.identity_files or keys.recipients)
+    return choose_recipients(catalog, keys.recipients, requires_encryption=is_requested, is_confirmed=is_confirmed)
+
+
+def apply_choice(section: EncryptionSection, choice: RecipientChoice) -> EncryptionSection:
+    return section.model_copy(update={"enabled": False} if choice.is_unencrypted else {"recipients": choice.recipients})
+
+
+def _can_decrypt(codec: Codec) -> bool:
+    """Return whether the decoder reads what the encoder writes."""
+    encoded = bytearray()
+    try:
+        codec.encoder.encode(iter([_PROBE]), encoded.extend)
+        stages = codec.encoder.stages
+        codec.decoder.decode(
+            iter([bytes(encoded)]), lambda _: None, stages=stages, subject="a test message", limit_bytes=len(_PROBE)
+        )
+    except Cancelled:
+        raise
+    except EtcdDrError:
+        return False
+    return True

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_dr.domain.snapshots.keys import AvailableKeys, derive_recipients, needed_keys
+from etcd_dr.domain.snapshots.keys import AvailableKeys, needed_keys
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
 from fakes.catalog import control_plane_files_facts, snapshot, with_manifest
@@ -110,20 +110,3 @@ def test_control_plane_files_need_their_key_and_a_snapshot_without_data_needs_no
 
     assert needed.recipients == ("old",)
     assert needed_keys((newest,)) == ()
-
-
-@pytest.mark.parametrize(
-    ("manifest_recipients", "keys", "expected"),
-    [
-        pytest.param(["mine"], identities("mine", "other"), ("mine",), id="the identity that decrypts the snapshot"),
-        pytest.param(["mine", "forged"], identities("mine"), ("mine",), id="a key added to the manifest is not used"),
-        pytest.param(["forged"], identities("mine"), ("mine",), id="the identity, even if the manifest omits it"),
-        pytest.param([], identities("mine"), ("mine",), id="the identity, if the snapshot is unencrypted"),
-        pytest.param(["a", "b"], identities(), ("a", "b"), id="the manifest's recipients, if no identity is known"),
-        pytest.param([], identities(), (), id="none, if nothing is known"),
-    ],
-)
-def test_recipients_are_derived(manifest_recipients: list[str], keys: AvailableKeys, expected: tuple[str, ...]) -> None:
-    [stored] = snapshots_encrypted_to(manifest_recipients)
-
-    assert derive_recipients(keys, stored) == expected

@@ -24,6 +24,7 @@ from etcd_dr.ports.context import Clock
 from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.checks.prerequisites import check_prerequisites
+from etcd_dr.workflows.recovery.checks.recipients import settle_recipients
 from etcd_dr.workflows.recovery.dialog import PlanningDialog, RestoreRequest
 from etcd_dr.workflows.recovery.drafting import complete_plan, draft_plan
 from etcd_dr.workflows.recovery.execution.read_only_steps import CheckRun
@@ -65,6 +66,7 @@ def make_checked_plan(
     plan = make_plan(selection, request, checks, dialog)
     if plan is None:
         return None, CheckedSteps()
+    settle_recipients(selection.session, plan, request, checks, dialog.ask_for_recipients)
     dialog.show_plan(plan)
     checked = check_plan(selection.session, plan, checks, dialog, cleanup)
     checks.add(*selection.session.platform_checks.review_results(plan, checked.facts, can_ask=not request.yes))
@@ -125,7 +127,7 @@ def check_plan(
         ports = session.for_plan(plan).ports()
         check_platform_supports(plan.steps, ports)
         with ports.workspaces.acquire(plan.recovery_id) as workspace:
-            cleanup.callback(ports.workspaces.discard, plan.recovery_id)
+            cleanup.callback(ports.workspaces.discard_later(plan.recovery_id))
             execution = RecoveryExecution(
                 plan, ports, workspace, JournalRecorder(plan, None, ports.context, by=session.author)
             )

@@ -1,62 +1,50 @@
-"""Selects the public keys for the snapshots that a recovery takes.
-
-In an outage, the user often has only the private key. The settings are then derived from that key or from the store.
-"""
+"""Reads the operator's recipients (public keys) from the cluster, where a writer to the store cannot change them."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import re
+from collections.abc import Iterator
+from contextlib import suppress
 
+from etcd_dr.concurrency import run_all
 from etcd_dr.config.model import EncryptionSection
-from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.snapshots.keys import AvailableKeys
-from etcd_dr.domain.snapshots.manifest import recipients_of
-from etcd_dr.domain.text import escape_unprintable
-from etcd_dr.workflows.archive import Archive
+from etcd_dr.domain.keys.ranges import KeyRange
+from etcd_dr.errors import ConfigError, EtcdError, FileUnreadable, KubernetesError, NodeError
+from etcd_dr.ports.control_plane import ControlPlane, Node
 from etcd_dr.workflows.recovery.toolset import RecoveryToolset
-from etcd_dr.workflows.snapshots.catalog import read_catalog
-from etcd_dr.workflows.snapshots.encryption import derive_encryption
+
+_CONFIG_FILE = "/etc/etcd-dr/etcd-dr.yaml"
+_CONFIG_MAP = KeyRange(b"/registry/configmaps/kube-system/etcd-dr", is_single_key=True)
+"""The chart's ConfigMap. In any other namespace, an unprivileged user may be able to create one."""
+_COMMENT = re.compile(rb"#[^\n]*")
+_RECIPIENT = re.compile(rb"age1[a-z0-9+._-]+|ssh-(?:rsa|ed25519) [A-Za-z0-9+/=]+")
+_READ_SECONDS = 10.0
+_MAX_FILE_BYTES = 1 << 20
+_PARALLEL_NODES = 8
 
 
 def lacks_recipients(encryption: EncryptionSection) -> bool:
     return encryption.enabled and not encryption.recipients and not encryption.recipients_files
 
 
-def inherit_encryption(
-    configured: EncryptionSection, plan: Plan, archive: Archive, tools: RecoveryToolset
-) -> EncryptionSection:
-    """Derive the settings from the private keys, and from the plan's snapshot or else the newest verified snapshot."""
-    catalog = read_catalog(archive).with_trusted(plan.trusted_unsigned)
-    restored = (snapshot for snapshot in catalog.trusted if str(snapshot.id) == plan.facts.snapshot_id)
-    return derive_encryption(configured, tools.available_keys, catalog, next(restored, catalog.newest_verified))
+def read_operator_recipients(nodes: ControlPlane | None, tools: RecoveryToolset) -> frozenset[str]:
+    """Return the recipients in the configuration on the nodes, or else in the running cluster. Failures are ignored."""
+    for configuration in _read_configurations(nodes, tools):
+        if recipients := _RECIPIENT.findall(_COMMENT.sub(b"", configuration)):
+            return frozenset(recipient.decode() for recipient in recipients)
+    return frozenset()
 
 
-def encryption_warnings(
-    configured: EncryptionSection, effective: EncryptionSection, *, keys: AvailableKeys, archive: Archive | None
-) -> Iterator[str]:
-    """Yield a warning for each derived setting that the user may not expect."""
-    if configured.enabled and not effective.enabled:
-        yield (
-            "the stored snapshots are unencrypted, so this recovery also saves unencrypted snapshots. To "
-            "encrypt them, specify a public key with --recipient KEY."
-        )
-    user_recipients = {*configured.recipients, *keys.recipients}
-    if from_store := [recipient for recipient in effective.recipients if recipient not in user_recipients]:
-        yield (
-            "no recipient (public key) is configured, so new snapshots will be encrypted to the same "
-            f"public key as an earlier snapshot ({escape_unprintable(', '.join(from_store))}). If this key is not "
-            "yours, specify your public key with --recipient KEY or your private key with --identity FILE."
-        )
-    is_derived = effective.recipients != configured.recipients
-    if is_derived and archive is not None and _has_rotated_key(archive, effective.recipients):
-        yield (
-            f"this recovery will encrypt new snapshots to {escape_unprintable(', '.join(effective.recipients))}, but "
-            "the newest snapshot uses a different key. If you have rotated the key, specify your current public "
-            "key with --recipient KEY."
-        )
+def _read_configurations(nodes: ControlPlane | None, tools: RecoveryToolset) -> Iterator[bytes]:
+    if nodes is not None:
+        yield b"\n".join(run_all(_read_config_file, nodes.nodes, limit=_PARALLEL_NODES))
+    with suppress(ConfigError, EtcdError, FileUnreadable, KubernetesError), tools.open_key_client() as client:
+        values = [version.value or b"" for version in client.read_range(_CONFIG_MAP)]
+        yield b"\n".join(values)
 
 
-def _has_rotated_key(archive: Archive, recipients: Sequence[str]) -> bool:
-    newest = read_catalog(archive).newest
-    current = recipients_of(newest.manifest.stages) if newest is not None else frozenset()
-    return bool(current) and current.isdisjoint(recipients)
+def _read_config_file(node: Node) -> bytes:
+    try:
+        return node.read_file(_CONFIG_FILE, limit_bytes=_MAX_FILE_BYTES, deadline=_READ_SECONDS) or b""
+    except NodeError:
+        return b""
