@@ -21,10 +21,6 @@ theme:
 
 extra_css: [site.css]
 
-extra:
-  social:
-    - {icon: fontawesome/brands/github, link: "https://github.com/etcd-dr/etcd-dr", name: etcd-dr on GitHub}
-
 plugins:
   - search
   - redirects:

@@ -49,8 +49,6 @@ ARG BASE
 LABEL org.opencontainers.image.title="etcd-dr" \
       org.opencontainers.image.description="Scheduled and verified etcd snapshots, quorum monitoring, and disaster recovery" \
       org.opencontainers.image.licenses="Apache-2.0" \
-      org.opencontainers.image.source="https://github.com/etcd-dr/etcd-dr" \
-      org.opencontainers.image.documentation="https://github.com/etcd-dr/etcd-dr/blob/main/docs/README.md" \
       org.opencontainers.image.version="${VERSION}" \
       org.opencontainers.image.revision="${REVISION}" \
       org.opencontainers.image.base.name="${BASE}"

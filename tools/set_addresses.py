@@ -37,7 +37,7 @@ class Addresses:
 def read_addresses(project: Path) -> Addresses:
     """Return the addresses that a checkout uses. Raises ToolError if one is missing."""
     return Addresses(
-        repository=_read_value(project / "charts" / "etcd-dr" / "Chart.yaml", prefix="home: https://github.com/"),
+        repository=_read_value(project / "tools" / "bill_of_materials.py", prefix='_SOURCE = "https://github.com/'),
         registry=_read_value(project / "Makefile", prefix="REGISTRY ?= "),
     )
 
@@ -45,7 +45,7 @@ def read_addresses(project: Path) -> Addresses:
 def _read_value(file: Path, *, prefix: str) -> str:
     for line in file.read_text(encoding="utf-8").splitlines():
         if line.startswith(prefix):
-            return line.removeprefix(prefix).strip()
+            return line.removeprefix(prefix).strip(' "')
     raise ToolError(f"cannot read the current address: no line in {file} starts with {prefix!r}")
 
 

@@ -29,7 +29,7 @@ from etcd_dr.errors import FileUnreadable, UsageError
 from etcd_dr.hints import ShellCommand, hint
 
 _LIST_PAGES = hint("To list all pages, run:", ShellCommand("etcd-dr docs"))
-_REPOSITORY = "https://github.com/etcd-dr/etcd-dr/blob/main"
+_REPOSITORY = "https://github.com/etcd-dr/etcd-dr/blob/main/"
 _INDEX = "README"
 _ALERTS = "reference/alerts"
 _ALERT = re.compile(r"^\| `(?P<alert>\w+)` \| \[[^\]]*\]\((?P<page>runbooks/[\w-]+)\.md\)", re.MULTILINE)
@@ -236,10 +236,11 @@ class Manual:
         def target(link: re.Match[str]) -> str:
             path = posixpath.normpath(posixpath.join("docs", folder, link["path"]))
             page_path = path.removeprefix("docs/")
-            location = page_path if page_path in self._files else f"{_REPOSITORY}/{path}"
+            location = page_path if page_path in self._files else path
             return f"{location}{link['place'] or ''}"
 
-        return _LINK.sub(target, text)
+        # Files outside the manual are shown as paths in the source tree, which need no network and no trusted host.
+        return _LINK.sub(target, text).replace(f"]({_REPOSITORY}", "](")
 
 
 def _with_short_names(former_names: Mapping[str, str]) -> Mapping[str, str]:

@@ -67,7 +67,9 @@ def _slack_condition(item: NotificationItem) -> str:
     if item.change is ConditionChange.RESOLVED:
         return f":white_check_mark: {condition.code}: resolved ({summary})"
     reminder_suffix = " (still firing)" if item.change is ConditionChange.REMINDER else ""
-    runbook = f" <{item.runbook_url}|runbook>" if item.runbook_url else ""
+    runbook = f"\n{_SLACK_INDENT}Runbook: `{item.runbook_command}`"
+    if item.runbook_url:
+        runbook = f" <{item.runbook_url}|runbook>"
     return (
         f"{_SLACK_EMOJI.get(condition.severity, ':information_source:')} {condition.code}{reminder_suffix}: {summary}\n"
         f"{_slack_hint(condition.next_step)}{runbook}"
@@ -150,6 +152,8 @@ def _pagerduty_event(item: NotificationItem, *, cluster: str) -> dict[str, Any]:
     }
     if item.runbook_url:
         event["links"] = [{"href": item.runbook_url, "text": "runbook"}]
+    else:
+        event["payload"]["custom_details"]["runbook"] = item.runbook_command
     return event
 
 
@@ -214,6 +218,8 @@ def _teams_condition(item: NotificationItem) -> list[dict[str, Any]]:
     if item.runbook_url:
         address = quote(item.runbook_url, safe=":/?#&=%+,;@~!$*'")
         blocks.append({"type": "TextBlock", "text": f"[runbook]({address})", "spacing": "none"})
+    else:
+        blocks.append(_rich_text_block(_text_run(f"Runbook: {item.runbook_command}")))
     return blocks
 
 

@@ -23,6 +23,7 @@ class WebhookConditionDocument(JsonDocument):
     summary: str
     next_step: str
     runbook_url: str
+    runbook_command: str
     since: ExactTimestamp
 
     @classmethod
@@ -37,6 +38,7 @@ class WebhookConditionDocument(JsonDocument):
             summary=condition.summary,
             next_step=condition.next_step,
             runbook_url=item.runbook_url,
+            runbook_command=item.runbook_command,
             since=item.since,
         )
 

@@ -108,11 +108,17 @@ def test_query_without_a_match_is_a_usage_error(manual: Manual, query: str) -> N
     assert raised.value.next_step.endswith("etcd-dr docs")
 
 
-def test_links_to_unpackaged_files_point_to_github(manual: Manual) -> None:
+def test_links_to_unpackaged_files_are_paths_in_the_source_tree(manual: Manual) -> None:
     """The wheel and the image contain only the pages."""
-    assert "[the way](https://github.com/etcd-dr/etcd-dr/blob/main/README.md#recover)" in manual.page("recovery").text
+    assert "[the way](README.md#recover)" in manual.page("recovery").text
     assert "(runbooks/quorum.md)" in manual.page("recovery").text
-    assert "(https://github.com/etcd-dr/etcd-dr/blob/main/docs/images/page.png)" in manual.page("quorum").text
+    assert "(docs/images/page.png)" in manual.page("quorum").text
+
+
+def test_no_page_links_to_the_repository() -> None:
+    pages = Manual.installed().pages
+
+    assert [page.name for page in pages if "](https://github.com/etcd-dr" in page.text] == []
 
 
 def test_link_to_a_page_is_shown_as_a_name_that_the_command_accepts(manual: Manual) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import socket
 from collections.abc import Iterator
@@ -192,6 +193,15 @@ def teams_card_lines(notification: Notification) -> tuple[list[str], list[str]]:
     return plain, [block["text"] for block in card["body"] if block["type"] == "TextBlock"]
 
 
+def test_messages_without_a_link_have_the_command_that_shows_the_runbook() -> None:
+    linked = make_notification(QUORUM_LOST)
+    notification = replace(linked, items=(replace(linked.items[0], runbook_url=""),))
+
+    bodies = [slack_body(notification), teams_body(notification), pagerduty_events(notification, routing_key="key")]
+
+    assert ["etcd-dr docs runbooks/quorum" in json.dumps(body) for body in bodies] == [True] * 3
+
+
 def test_chat_messages_include_the_hint_and_the_runbook_link() -> None:
     title = "CRITICAL prod: quorum is lost"
     summary = "quorum.lost: quorum is lost"
@@ -304,6 +314,7 @@ def test_json_has_the_documented_keys() -> None:
                 "summary": "is unreachable",
                 "next_step": make_condition().next_step,
                 "runbook_url": "https://example.com/page.md",
+                "runbook_command": "etcd-dr docs runbooks/members",
                 "since": "2026-08-20T03:00:00Z",
             }
         ],
@@ -377,8 +388,8 @@ def test_commands_have_their_own_lines_and_are_never_truncated() -> None:
     slack_lines = [line.strip() for line in slack_body(notification)["text"].splitlines()]
     teams_blocks = teams_body(notification)["attachments"][0]["content"]["body"]
 
-    assert slack_lines[2:] == ["Check it:", "`cat a &gt; b`", "Then remove it:", "…"]
-    assert [block["inlines"][0]["text"] for block in teams_blocks[-4:]] == [
+    assert slack_lines[2:-1] == ["Check it:", "`cat a &gt; b`", "Then remove it:", "…"]
+    assert [block["inlines"][0]["text"] for block in teams_blocks[-5:-1]] == [
         "Check it:",
         "cat a > b",
         "Then remove it:",

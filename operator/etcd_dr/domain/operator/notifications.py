@@ -76,6 +76,10 @@ class NotificationItem:
     runbook_url: str = ""
 
     @property
+    def runbook_command(self) -> str:
+        return f"etcd-dr docs runbooks/{runbook_page(self.condition.code).removesuffix('.md')}"
+
+    @property
     def summary(self) -> str:
         return f"{self.condition.member}: {self.condition.summary}" if self.condition.member else self.condition.summary
 
