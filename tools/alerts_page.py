@@ -38,7 +38,7 @@ def _rows() -> Iterator[str]:
     for alert in _RULE.finditer(RULES.read_text(encoding="utf-8")):
         when = re.sub(r"\s+# ", " ", alert["when"]).strip()
         severity = re.search(r"severity: (\w+)", alert["rule"])
-        runbook = re.search(r"runbook_url: .*/([\w-]+)\.md", alert["rule"])
+        runbook = re.search(r"runbook_command: .*/([\w-]+)", alert["rule"])
         thresholds = ", ".join(f"`{name}`" for name in dict.fromkeys(re.findall(r"\$settings\.(\w+)", alert["rule"])))
         if severity is None or runbook is None:
             raise ValueError(f"{alert['name']} has no severity or no runbook")

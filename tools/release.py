@@ -45,16 +45,19 @@ _PLACEHOLDERS = {
 }
 """Example values that are replaced with placeholders in the released manifest."""
 _MANIFEST = """\
-# {name} for a kubeadm cluster. It saves a verified, encrypted snapshot to S3 every hour and monitors etcd.
+# {name} for a kubeadm cluster. It saves a verified, encrypted and signed snapshot to S3 every hour, records the changes
+# in between, and monitors etcd. It deletes the snapshots that `retention` below does not keep.
 # The pod runs as root and can read /etc/kubernetes on its node, so that each snapshot includes the cluster's CA keys.
 #
 # Replace each CHANGE-ME below:
 # - The access key and secret key of the store.
 # - The bucket and its region. For a store other than AWS, also add `endpoint: https://...`.
-# - The recipient (public key) that `etcd-dr config keygen` prints. Keep the private key outside the cluster.
+# - The recipient (public key) that this command prints. Keep etcd-dr.key outside the cluster.
+#     etcd-dr config keygen --to etcd-dr.key --operator-key signing.key
 #
 # Then run:
 #
+#   kubectl -n kube-system create secret generic etcd-dr-signing --from-file=signing.key
 #   kubectl apply --server-side -f {name}-kubeadm.yaml
 #   kubectl -n kube-system logs deployment/etcd-dr
 #

@@ -5,12 +5,9 @@ type: application
 version: 0.1.0
 appVersion: "0.1.0"
 kubeVersion: ">=1.25.0-0"
-home: https://github.com/etcd-dr/etcd-dr
-sources: [https://github.com/etcd-dr/etcd-dr]
 keywords: [etcd, backup, disaster-recovery, control-plane, kubeadm, talos]
 maintainers:
   - name: etcd-dr maintainers
-    url: https://github.com/etcd-dr
 annotations:
   artifacthub.io/category: storage
   artifacthub.io/license: Apache-2.0
@@ -21,11 +18,6 @@ annotations:
     - name: etcd-dr
       image: etcd-dr:0.1.0
       platforms: [linux/amd64, linux/arm64]
-  artifacthub.io/links: |
-    - name: configuration
-      url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/reference/configuration.md
-    - name: runbooks
-      url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/README.md
   artifacthub.io/crds: |
     - kind: EtcdSnapshot
       version: v1alpha1

@@ -85,13 +85,16 @@ storeCredentials:
   stores: {}
 
 # Key for signing snapshots, mounted at /etc/etcd-dr/signing. Signatures distinguish your snapshots from forged ones
-# (see docs/how-to/sign-snapshots.md). Signatures are enforced only after you add the public key to config.trust.signers.
+# (see docs/how-to/sign-snapshots.md). If nothing is set here, the operator uses the Secret FULLNAME-signing as soon as
+# that Secret exists.
 signing:
   # Generate a signing key in a Secret that is kept when the release is upgraded or uninstalled. Requires Helm to have
   # access to the cluster. With `helm template` or Argo CD, rendering fails instead of generating a new key each time.
-  # The error explains how to create the Secret manually.
+  # The error explains how to create the Secret manually. A generated key is enforced only after you add its public key
+  # to config.trust.signers.
   create: false
-  # Name of an existing Secret with the key signing.key (alias: existingSecret).
+  # Name of an existing Secret with the key signing.key (alias: existingSecret). Create that file with
+  # `etcd-dr config keygen --to etcd-dr.key --operator-key signing.key`.
   secretName: ""
   # Names of nodes that each use a separate signing key, such as [cp1, cp2, cp3]. Separate keys let you revoke a leaked
   # key without replacing the others. The Secret stores each key under the node's name. If empty, all replicas share one
@@ -249,14 +252,15 @@ securityContext: {}
 hostNetwork: false
 
 # Resources of the operator container and the hook pods. For the operator's memory usage, see docs/benchmarks.md#operator.
-# A scheduled drill runs etcd in this pod, so add the memory that one member of that cluster uses.
 resources:
   # Resource requests of the container.
   requests: {cpu: 50m, memory: 192Mi, ephemeral-storage: 256Mi}
   # Resource limits of the container. The defaults set every limit that a ResourceQuota can require. Two concurrent
   # snapshots use 1.4 CPUs on average, and throttling delays them. If your namespace allows it, set `cpu: null` to
   # remove the CPU limit. `ephemeral-storage: auto` is the sum of the size limits of the pod's volumes plus 1 GiB.
-  limits: {cpu: "2", memory: 512Mi, ephemeral-storage: auto}
+  # `memory: auto` is 512Mi, or 2Gi with scheduled drills, which run etcd in this pod. If a member uses more than
+  # 1.5 GiB, set the limit to its usage plus 512Mi.
+  limits: {cpu: "2", memory: auto, ephemeral-storage: auto}
 
 service:
   # Service port for /metrics, /healthz, /readyz and /storez.
@@ -313,7 +317,7 @@ metrics:
     interval: 30s
     # Scrape timeout. Must be shorter than the interval.
     scrapeTimeout: 10s
-    # Labels to add to the ServiceMonitor. By default, kube-prometheus-stack selects `release: <its release name>`.
+    # Labels to add to the ServiceMonitor. If empty, Helm adds the labels that the cluster's Prometheus selects.
     labels: {}
     # Relabeling rules to apply to targets before scraping.
     relabelings: []
@@ -331,7 +335,7 @@ metrics:
     interval: 30s
     # Scrape timeout. Must be shorter than the interval.
     scrapeTimeout: 10s
-    # Labels to add to the PodMonitor. By default, kube-prometheus-stack selects `release: <its release name>`.
+    # Labels to add to the PodMonitor. If empty, Helm adds the labels that the cluster's Prometheus selects.
     labels: {}
     # Relabeling rules to apply to targets before scraping.
     relabelings: []
@@ -339,20 +343,20 @@ metrics:
     metricRelabelings: []
     # Keep the operator's `cluster` label if it conflicts with a target label.
     honorLabels: true
-  # Alerting rules. Each alert links to a runbook (see docs/how-to/set-up-alerts.md).
+  # Alerting rules. Each alert has the command that shows its runbook (see docs/how-to/set-up-alerts.md).
   prometheusRule:
     # Create a PrometheusRule. Requires the Prometheus operator's CRDs (monitoring.coreos.com/v1).
     enabled: false
     # Namespace of the PrometheusRule. Defaults to the release namespace.
     namespace: ""
-    # Labels to add to the PrometheusRule. By default, kube-prometheus-stack selects `release: <its release name>`.
+    # Labels to add to the PrometheusRule. If empty, Helm adds the labels that the cluster's Prometheus selects.
     labels: {}
     # Labels to add to every alert.
     additionalRuleLabels: {}
     # Alerts to disable, such as {EtcdDRNoFaultTolerance: true}.
     disabled: {}
-    # Base URL of the runbooks. Each alert links to <runbookUrl>/<page>.md.
-    runbookUrl: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks
+    # Base URL of your copy of docs/runbooks. If set, each alert also links to <runbookUrl>/<page>.md.
+    runbookUrl: ""
     # Maximum age of the newest verified snapshot, in schedule intervals. The alert becomes critical at twice this age.
     staleIntervals: 1.5
     # Minutes without any verified snapshot before an alert fires.

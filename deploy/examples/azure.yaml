@@ -1,6 +1,8 @@
 # kubeadm with snapshots in Azure Blob Storage. Create the Secret etcd-client as shown in kubeadm.yaml, then run:
 #
 #   kubectl -n kube-system create secret generic etcd-dr-azure --from-file=account-key
+#   etcd-dr config keygen --to etcd-dr.key --operator-key signing.key    # prints the recipient
+#   kubectl -n kube-system create secret generic etcd-dr-signing --from-file=signing.key
 #   helm install etcd-dr charts/etcd-dr -n kube-system -f deploy/examples/azure.yaml
 config:
   clusters:

@@ -4,6 +4,8 @@
 #   kubectl -n kube-system create secret generic etcd-dr-local --from-file=access-key --from-file=secret-key
 #   kubectl -n kube-system create configmap company-ca --from-file=ca.crt
 #   kubectl -n kube-system create secret generic etcd-dr-offsite --from-file=account-key
+#   etcd-dr config keygen --to etcd-dr.key --operator-key signing.key    # prints the recipient
+#   kubectl -n kube-system create secret generic etcd-dr-signing --from-file=signing.key
 #   helm install etcd-dr charts/etcd-dr -n kube-system -f deploy/examples/copies.yaml
 config:
   clusters:

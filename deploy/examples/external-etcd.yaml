@@ -4,7 +4,7 @@
 # Object Lock prevents the deletion of snapshots, and signatures detect forged snapshots (see docs/concepts/security-model.md). To
 # install, run:
 #
-#   etcd-dr config keygen --signing --to signing.key
+#   etcd-dr config keygen --to etcd-dr.key --operator-key signing.key    # prints the recipient
 #   kubectl create namespace etcd-dr
 #   kubectl -n etcd-dr create secret generic etcd-dr-signing --from-file=signing.key
 #   helm install etcd-dr charts/etcd-dr -n etcd-dr -f deploy/examples/external-etcd.yaml
@@ -38,7 +38,6 @@ config:
     recipients: [age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2]
   trust:
     signing_key: /etc/etcd-dr/signing/signing.key
-    # Add the contents of signing.key.pub to `signers`, both here and on every machine that restores snapshots.
   # Enables the leases that distribute the clusters across the three replicas.
   kubernetes: {}
 replicas: 3

@@ -2,6 +2,8 @@
 # up renewals. Only root can read the keys (mode 0600), so the pod runs as UID 0 with all capabilities dropped and a
 # read-only root file system. The operator does not use the Kubernetes API, so there is one replica. To install, run:
 #
+#   etcd-dr config keygen --to etcd-dr.key --operator-key signing.key    # prints the recipient
+#   kubectl -n kube-system create secret generic etcd-dr-signing --from-file=signing.key
 #   helm install etcd-dr charts/etcd-dr -n kube-system -f deploy/examples/kubeadm-host-certificates.yaml
 config:
   clusters:

@@ -2,6 +2,8 @@
 # control-plane files from its node, and finds the members itself. To install, run:
 #
 #   kubectl -n kube-system create secret generic etcd-dr-store --from-file=access-key --from-file=secret-key
+#   etcd-dr config keygen --to etcd-dr.key --operator-key signing.key    # prints the recipient
+#   kubectl -n kube-system create secret generic etcd-dr-signing --from-file=signing.key
 #   helm install etcd-dr charts/etcd-dr -n kube-system -f deploy/examples/kubeadm-recommended.yaml
 kubeadm: true
 config:
@@ -9,7 +11,9 @@ config:
     - name: prod
       store: backups
       schedule: {cron: "@hourly", jitter: 2m}
-      retention: {keep_hourly: 24, keep_daily: 14}
+      change_log: {enabled: true}
+      retention: {keep_hourly: 24, keep_daily: 14, keep_weekly: 8}
+      drill: {cron: "@daily"}
       # Set `required: true` to fail a snapshot if a file cannot be read.
       control_plane_files: {required: false}
   stores:

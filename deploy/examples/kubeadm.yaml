@@ -7,6 +7,8 @@
 #     --from-file=tls.key=/etc/kubernetes/pki/etcd/healthcheck-client.key
 #
 #   kubectl -n kube-system create secret generic etcd-dr-store --from-file=access-key --from-file=secret-key
+#   etcd-dr config keygen --to etcd-dr.key --operator-key signing.key    # prints the recipient
+#   kubectl -n kube-system create secret generic etcd-dr-signing --from-file=signing.key
 #   helm install etcd-dr charts/etcd-dr -n kube-system -f deploy/examples/kubeadm.yaml
 config:
   clusters:
@@ -39,5 +41,6 @@ etcdCertificates:
 storeCredentials:
   secretName: etcd-dr-store
 metrics:
+  # With access to the cluster, Helm finds these labels itself.
   serviceMonitor: {enabled: true, labels: {release: kube-prometheus-stack}}
   prometheusRule: {enabled: true, labels: {release: kube-prometheus-stack}}

@@ -4,6 +4,8 @@
 #
 #   kubectl create namespace etcd-dr
 #   kubectl -n etcd-dr create secret generic etcd-dr-store --from-file=access-key --from-file=secret-key
+#   etcd-dr config keygen --to etcd-dr.key --operator-key signing.key    # prints the recipient
+#   kubectl -n etcd-dr create secret generic etcd-dr-signing --from-file=signing.key
 #   helm install etcd-dr charts/etcd-dr -n etcd-dr -f deploy/examples/pods.yaml
 config:
   clusters:

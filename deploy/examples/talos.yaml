@@ -4,6 +4,8 @@
 #
 #   kubectl create namespace etcd-dr
 #   kubectl label namespace etcd-dr pod-security.kubernetes.io/enforce=restricted
+#   etcd-dr config keygen --to etcd-dr.key --operator-key signing.key    # prints the recipient
+#   kubectl -n etcd-dr create secret generic etcd-dr-signing --from-file=signing.key
 #   helm install etcd-dr charts/etcd-dr -n etcd-dr -f deploy/examples/talos.yaml
 config:
   clusters:

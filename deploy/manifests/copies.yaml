@@ -755,7 +755,10 @@ spec:
               value: /var/lib/etcd-dr/scratch
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
-              value: "269a30498aeece74"
+              value: "b1d623df31e5f616"
+            # `etcd-dr status` uses this name in the command that gives the operator its signing key.
+            - name: OPERATOR_SIGNING_SECRET
+              value: kube-system/etcd-dr-signing
           ports:
             - {name: metrics, containerPort: 9379}
           # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix
@@ -797,7 +800,14 @@ spec:
             - {name: store-1-credentials, mountPath: /etc/etcd-dr/credentials/offsite, readOnly: true}
       volumes:
         - name: config
-          configMap: {name: etcd-dr}
+          projected:
+            sources:
+              - configMap: {name: etcd-dr}
+              # The running operator starts to sign as soon as this key appears next to its configuration.
+              - secret:
+                  name: etcd-dr-signing
+                  optional: true
+                  items: [{key: signing.key, path: signing.key, mode: 0440}]
         - name: scratch
           emptyDir:
             sizeLimit: 8Gi

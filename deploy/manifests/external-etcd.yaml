@@ -782,7 +782,10 @@ spec:
               value: /var/lib/etcd-dr/scratch
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
-              value: "ec96f79577fdde12"
+              value: "9f5460b7ab26a5f9"
+            # `etcd-dr status` uses this name in the command that gives the operator its signing key.
+            - name: OPERATOR_SIGNING_SECRET
+              value: etcd-dr/etcd-dr-signing
           ports:
             - {name: metrics, containerPort: 9379}
           # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix
@@ -822,7 +825,9 @@ spec:
             - {name: signing, mountPath: /etc/etcd-dr/signing, readOnly: true}
       volumes:
         - name: config
-          configMap: {name: etcd-dr}
+          projected:
+            sources:
+              - configMap: {name: etcd-dr}
         - name: scratch
           emptyDir:
             sizeLimit: 8Gi

@@ -741,7 +741,10 @@ spec:
               value: /var/lib/etcd-dr/scratch
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
-              value: "3cce0356139bd8f3"
+              value: "780e4a7d7df91bc8"
+            # `etcd-dr status` uses this name in the command that gives the operator its signing key.
+            - name: OPERATOR_SIGNING_SECRET
+              value: kube-system/etcd-dr-signing
           ports:
             - {name: metrics, containerPort: 9379}
           # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix
@@ -781,7 +784,14 @@ spec:
             - {name: store-0-credentials, mountPath: /etc/etcd-dr/credentials/backups, readOnly: true}
       volumes:
         - name: config
-          configMap: {name: etcd-dr}
+          projected:
+            sources:
+              - configMap: {name: etcd-dr}
+              # The running operator starts to sign as soon as this key appears next to its configuration.
+              - secret:
+                  name: etcd-dr-signing
+                  optional: true
+                  items: [{key: signing.key, path: signing.key, mode: 0440}]
         - name: scratch
           emptyDir:
             sizeLimit: 8Gi

@@ -174,7 +174,10 @@ spec:
               value: /var/lib/etcd-dr/scratch
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
-              value: "065f7bb944843202"
+              value: "01291fef61a44ffb"
+            # `etcd-dr status` uses this name in the command that gives the operator its signing key.
+            - name: OPERATOR_SIGNING_SECRET
+              value: kube-system/etcd-dr-signing
           ports:
             - {name: metrics, containerPort: 9379}
           # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix
@@ -214,7 +217,14 @@ spec:
             - {name: store-credentials, mountPath: /etc/etcd-dr/store, readOnly: true}
       volumes:
         - name: config
-          configMap: {name: etcd-dr}
+          projected:
+            sources:
+              - configMap: {name: etcd-dr}
+              # The running operator starts to sign as soon as this key appears next to its configuration.
+              - secret:
+                  name: etcd-dr-signing
+                  optional: true
+                  items: [{key: signing.key, path: signing.key, mode: 0400}]
         - name: scratch
           emptyDir:
             sizeLimit: 8Gi

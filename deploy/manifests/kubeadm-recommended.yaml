@@ -56,15 +56,20 @@ metadata:
 data:
   etcd-dr.yaml: |
     clusters:
-    - control_plane_files:
+    - change_log:
+        enabled: true
+      control_plane_files:
         kubeadm: true
         required: false
+      drill:
+        cron: '@daily'
       etcd:
         kubeadm: true
       name: prod
       retention:
         keep_daily: 14
         keep_hourly: 24
+        keep_weekly: 8
       schedule:
         cron: '@hourly'
         jitter: 2m
@@ -139,7 +144,7 @@ spec:
         helm.sh/chart: etcd-dr-0.1.0
       annotations:
         # The configuration is read only at startup. This checksum replaces the pods when it changes.
-        etcd-dr/config: e3b272ac9a4c92c2338e97bad4457de640c478e6d473b2b619d52024a1d19916
+        etcd-dr/config: dc48904577e097d7998a76f9b8d1686df0ab34df374508902adced49d8f9373d
         kubectl.kubernetes.io/default-container: operator
     spec:
       serviceAccountName: etcd-dr
@@ -179,7 +184,7 @@ spec:
             limits:
               cpu: "2"
               ephemeral-storage: 9280Mi
-              memory: 512Mi
+              memory: 2Gi
             requests:
               cpu: 50m
               ephemeral-storage: 256Mi
@@ -215,7 +220,10 @@ spec:
               value: /host
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
-              value: "786d0663dd16609b"
+              value: "94bcfeee6a8353a2"
+            # `etcd-dr status` uses this name in the command that gives the operator its signing key.
+            - name: OPERATOR_SIGNING_SECRET
+              value: kube-system/etcd-dr-signing
           ports:
             - {name: metrics, containerPort: 9379}
           # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix
@@ -238,7 +246,7 @@ spec:
             limits:
               cpu: "2"
               ephemeral-storage: 9280Mi
-              memory: 512Mi
+              memory: 2Gi
             requests:
               cpu: 50m
               ephemeral-storage: 256Mi
@@ -257,7 +265,14 @@ spec:
             - {name: store-credentials, mountPath: /etc/etcd-dr/store, readOnly: true}
       volumes:
         - name: config
-          configMap: {name: etcd-dr}
+          projected:
+            sources:
+              - configMap: {name: etcd-dr}
+              # The running operator starts to sign as soon as this key appears next to its configuration.
+              - secret:
+                  name: etcd-dr-signing
+                  optional: true
+                  items: [{key: signing.key, path: signing.key, mode: 0400}]
         - name: scratch
           emptyDir:
             sizeLimit: 8Gi

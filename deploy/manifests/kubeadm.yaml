@@ -745,7 +745,10 @@ spec:
               value: /var/lib/etcd-dr/scratch
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
-              value: "cbda9981c56d8520"
+              value: "66898128f5613916"
+            # `etcd-dr status` uses this name in the command that gives the operator its signing key.
+            - name: OPERATOR_SIGNING_SECRET
+              value: kube-system/etcd-dr-signing
           ports:
             - {name: metrics, containerPort: 9379}
           # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix
@@ -785,7 +788,14 @@ spec:
             - {name: store-credentials, mountPath: /etc/etcd-dr/store, readOnly: true}
       volumes:
         - name: config
-          configMap: {name: etcd-dr}
+          projected:
+            sources:
+              - configMap: {name: etcd-dr}
+              # The running operator starts to sign as soon as this key appears next to its configuration.
+              - secret:
+                  name: etcd-dr-signing
+                  optional: true
+                  items: [{key: signing.key, path: signing.key, mode: 0440}]
         - name: scratch
           emptyDir:
             sizeLimit: 8Gi
@@ -858,7 +868,6 @@ spec:
               -n kube-system exec deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster
               }}`.
             runbook_command: etcd-dr docs runbooks/snapshots
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: Newest verified snapshot of etcd cluster {{ $labels.cluster }} is too old.
           expr: time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds)
             > 0) > on (cluster, store) 1.5 * max by (cluster, store) (etcd_dr_schedule_interval_seconds)
@@ -876,7 +885,6 @@ spec:
               -n kube-system exec deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster
               }}`.
             runbook_command: etcd-dr docs runbooks/snapshots
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: Newest verified snapshot of etcd cluster {{ $labels.cluster }} is critically
               old.
           expr: time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds)
@@ -891,7 +899,6 @@ spec:
               to restore. For the next step, run `kubectl -n kube-system exec deployment/etcd-dr
               -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/snapshots
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: etcd cluster {{ $labels.cluster }} has no verified snapshot.
           expr: max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds) == 0 and
             on (cluster, store) max by (cluster, store) (etcd_dr_schedule_enabled) == 1
@@ -906,7 +913,6 @@ spec:
               kube-system exec deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster
               }}`.
             runbook_command: etcd-dr docs runbooks/snapshots
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: Snapshots of etcd cluster {{ $labels.cluster }} are failing.
           expr: max by (cluster, store) (etcd_dr_snapshot_failures_in_a_row) >= 2
           labels:
@@ -918,7 +924,6 @@ spec:
               see whether you could recover, run `kubectl -n kube-system exec deployment/etcd-dr
               -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/snapshots
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: etcd cluster {{ $labels.cluster }} has too few verified snapshots.
           expr: max by (cluster, store) (etcd_dr_restorable_points) < 2 and on (cluster, store)
             sum by (cluster, store) (max by (cluster, store, level) (etcd_dr_snapshots)) >=
@@ -934,7 +939,6 @@ spec:
               To see whether you could recover, run `kubectl -n kube-system exec deployment/etcd-dr
               -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/snapshots
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: Stored snapshot of etcd cluster {{ $labels.cluster }} is damaged.
           expr: max by (cluster, store) (etcd_dr_catalog_corrupt_objects) > 0
           labels:
@@ -947,7 +951,6 @@ spec:
               has write access to the store. For the next step, run `kubectl -n kube-system
               exec deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/signatures
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/signatures.md
             summary: New snapshots of etcd cluster {{ $labels.cluster }} have no trusted signature.
           expr: sum by (cluster, store) (max by (cluster, store, reason) (etcd_dr_snapshots_unsigned{reason=~"missing|untrusted"}))
             > 0
@@ -962,7 +965,6 @@ spec:
               step, run `kubectl -n kube-system exec deployment/etcd-dr -- etcd-dr status --cluster
               {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/signatures
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/signatures.md
             summary: Snapshots of etcd cluster {{ $labels.cluster }} are missing from the store.
           expr: max by (cluster, store) (etcd_dr_snapshots_vanished) > 0
           labels:
@@ -974,7 +976,6 @@ spec:
               revision and compact revision. For the next step, run `kubectl -n kube-system
               exec deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/divergence
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/divergence.md
             summary: Newest snapshot of etcd cluster {{ $labels.cluster }} does not match the
               live members.
           expr: min by (cluster, store) (etcd_dr_hashkv_match) == 0
@@ -988,7 +989,6 @@ spec:
               exec deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster }}`. The
               runbook covers other causes.
             runbook_command: etcd-dr docs runbooks/contents
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/contents.md
             summary: Newest snapshot of etcd cluster {{ $labels.cluster }} has an unusual number
               of keys.
           expr: abs(max by (cluster, store) (etcd_dr_live_keys) / (avg_over_time(max by (cluster,
@@ -1005,7 +1005,6 @@ spec:
               To see what was deleted and how to restore it, run `kubectl -n kube-system exec
               deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/mass-deletion
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/mass-deletion.md
             summary: Mass deletion of keys detected in etcd cluster {{ $labels.cluster }}.
           expr: max by (cluster, store) (etcd_dr_mass_deletion) == 1
           labels:
@@ -1018,7 +1017,6 @@ spec:
               kube-system exec deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster
               }}`.
             runbook_command: etcd-dr docs runbooks/snapshots
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: Newest snapshot of etcd cluster {{ $labels.cluster }} is missing control-plane
               files.
           expr: max by (cluster, store) (etcd_dr_recoverable_reason{code="companions.missing"})
@@ -1034,7 +1032,6 @@ spec:
               data. For the cause and the next step, run `kubectl -n kube-system exec deployment/etcd-dr
               -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/snapshots
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: Backup of etcd cluster {{ $labels.cluster }} does not survive the loss
               of all machines.
           expr: min by (cluster, store) (etcd_dr_rebuildable{answer="no"}) == 1 unless on (cluster,
@@ -1049,7 +1046,6 @@ spec:
               the next step, run `kubectl -n kube-system exec deployment/etcd-dr -- etcd-dr
               status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/snapshots
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: etcd cluster {{ $labels.cluster }} is not currently recoverable.
           expr: min by (cluster, store) (etcd_dr_recoverable{answer="no"}) == 1 unless on (cluster,
             store) max by (cluster, store) (etcd_dr_schedule_enabled) == 1
@@ -1063,7 +1059,6 @@ spec:
               store. For the cause and the next step, run `kubectl -n kube-system exec deployment/etcd-dr
               -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/store
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/store.md
             summary: Snapshot store {{ $labels.store }} of etcd cluster {{ $labels.cluster }}
               is unreachable.
           expr: min by (cluster, store) (etcd_dr_store_probe_success) == 0
@@ -1078,7 +1073,6 @@ spec:
               the next step, run `kubectl -n kube-system exec deployment/etcd-dr -- etcd-dr
               status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/store
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/store.md
             summary: Snapshot store {{ $labels.store }} of etcd cluster {{ $labels.cluster }}
               is unreachable from all replicas.
           expr: max by (cluster, store) (etcd_dr_store_probe_success) == 0
@@ -1092,7 +1086,6 @@ spec:
               is growing. To check that backups are still current, run `kubectl -n kube-system
               exec deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/store
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/store.md
             summary: Expired snapshots of etcd cluster {{ $labels.cluster }} cannot be deleted
               from store {{ $labels.store }}.
           expr: sum by (cluster, store) (increase(etcd_dr_retention_total{result="refused"}[1d]))
@@ -1108,7 +1101,6 @@ spec:
               `kubectl -n kube-system exec deployment/etcd-dr -- etcd-dr status --cluster {{
               $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/copies
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/copies.md
             summary: Store {{ $labels.store }} lacks recent backups of etcd cluster {{ $labels.cluster
               }}.
           expr: min by (cluster, store) (etcd_dr_copy_lag_seconds) > 1800
@@ -1122,7 +1114,6 @@ spec:
               next step, run `kubectl -n kube-system exec deployment/etcd-dr -- etcd-dr status
               --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/copies
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/copies.md
             summary: Backups of etcd cluster {{ $labels.cluster }} cannot be copied to store
               {{ $labels.store }}.
           expr: max by (cluster, store) (etcd_dr_copy_failing) == 1 unless on (cluster, store)
@@ -1137,7 +1128,6 @@ spec:
               store. For the next step, run `kubectl -n kube-system exec deployment/etcd-dr
               -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/copies
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/copies.md
             summary: Store {{ $labels.store }} has damaged backups of etcd cluster {{ $labels.cluster
               }}.
           expr: max by (cluster, store) (etcd_dr_copy_damaged_objects) > 0
@@ -1154,7 +1144,6 @@ spec:
               `kubectl -n kube-system exec deployment/etcd-dr -- etcd-dr status --cluster {{
               $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/changes
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
             summary: Changes to etcd cluster {{ $labels.cluster }} are not being recorded.
           expr: (max by (cluster, store) (etcd_dr_changes_recording) == 0 or max by (cluster,
             store) (etcd_dr_changes_covered_until_timestamp_seconds) == 0) and on (cluster,
@@ -1170,7 +1159,6 @@ spec:
               For the next step, run `kubectl -n kube-system exec deployment/etcd-dr -- etcd-dr
               status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/changes
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
             summary: Change log of etcd cluster {{ $labels.cluster }} is lagging.
           expr: (time() - (max by (cluster, store) (etcd_dr_changes_covered_until_timestamp_seconds)
             > 0) > on (cluster, store) max by (cluster, store) (etcd_dr_changes_behind_limit_seconds))
@@ -1185,7 +1173,6 @@ spec:
               only restore points. For details, run `kubectl -n kube-system exec deployment/etcd-dr
               -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/changes
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
             summary: Change log of etcd cluster {{ $labels.cluster }} has a gap.
           expr: max by (cluster, store) (etcd_dr_changes_gap_seconds) and on (cluster, store)
             time() - max by (cluster, store) (etcd_dr_changes_gap_ended_timestamp_seconds) <
@@ -1200,7 +1187,6 @@ spec:
               For the next step, run `kubectl -n kube-system exec deployment/etcd-dr -- etcd-dr
               status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/changes
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
             summary: Change log of etcd cluster {{ $labels.cluster }} does not match the newest
               snapshot.
           expr: min by (cluster, store) (etcd_dr_changes_agree) == 0
@@ -1219,7 +1205,6 @@ spec:
               to the nodes, with the store's credentials exported. It checks the members, offers
               the least destructive recovery method first, and changes nothing until you confirm.
             runbook_command: etcd-dr docs runbooks/quorum
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/quorum.md
             summary: etcd cluster {{ $labels.cluster }} has lost quorum or is unreachable.
           expr: max by (cluster) (etcd_dr_quorum_verdict{verdict=~"lost-may-return|cannot-tell"})
             == 1 unless on (cluster) max by (cluster) (etcd_dr_quorum_verdict{verdict=~"held|held-without-tolerance"})
@@ -1237,7 +1222,6 @@ spec:
               a control-plane node, or on a machine with ssh access to the nodes, with the store's
               credentials exported.
             runbook_command: etcd-dr docs runbooks/quorum
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/quorum.md
             summary: etcd cluster {{ $labels.cluster }} cannot tolerate another member failure.
           expr: max by (cluster) (etcd_dr_quorum_verdict{verdict="held-without-tolerance"})
             == 1 unless on (cluster) max by (cluster) (etcd_dr_quorum_verdict{verdict="held"})
@@ -1255,7 +1239,6 @@ spec:
               (sudo su -) on a control-plane node, or on a machine with ssh access to the nodes,
               with the store's credentials exported.
             runbook_command: etcd-dr docs runbooks/members
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/members.md
             summary: Member {{ $labels.member }} of etcd cluster {{ $labels.cluster }} is not
               responding or denies access.
           expr: max by (cluster, member) (etcd_dr_member_up) == 0
@@ -1269,7 +1252,6 @@ spec:
               next step, run `kubectl -n kube-system exec deployment/etcd-dr -- etcd-dr status
               --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/members
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/members.md
             summary: Learner {{ $labels.member }} of etcd cluster {{ $labels.cluster }} has
               not been promoted.
           expr: max by (cluster, member) (etcd_dr_finding{code="member.learner_stuck"}) > 0
@@ -1286,7 +1268,6 @@ spec:
               (sudo su -) on a control-plane node, or on a machine with ssh access to the nodes,
               with the store's credentials exported.
             runbook_command: etcd-dr docs runbooks/members
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/members.md
             summary: Member {{ $labels.member }} of etcd cluster {{ $labels.cluster }} is lagging.
           expr: max by (cluster) (etcd_dr_member_revision) - on (cluster) group_right () max
             by (cluster, member) (etcd_dr_member_revision) > 10000
@@ -1300,7 +1281,6 @@ spec:
               member serves the request. For the next step, run `kubectl -n kube-system exec
               deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/divergence
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/divergence.md
             summary: Members of etcd cluster {{ $labels.cluster }} have inconsistent data.
           expr: max by (cluster) (etcd_dr_finding{code="members.diverged", severity="critical"})
             > 0
@@ -1317,7 +1297,6 @@ spec:
               access to the nodes, with the store's credentials exported. It offers the least
               destructive recovery method first, and changes nothing until you confirm.
             runbook_command: etcd-dr docs runbooks/space
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/space.md
             summary: Member {{ $labels.member }} of etcd cluster {{ $labels.cluster }} has an
               active {{ $labels.type }} alarm.
           expr: max by (cluster, member, type) (etcd_dr_alarm) == 1
@@ -1330,7 +1309,6 @@ spec:
               100%, the entire cluster rejects writes. For the next step, run `kubectl -n kube-system
               exec deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/space
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/space.md
             summary: Member {{ $labels.member }} of etcd cluster {{ $labels.cluster }} is approaching
               its database quota.
           expr: max by (cluster, member) (etcd_dr_member_db_size_bytes) / on (cluster, member)
@@ -1345,7 +1323,6 @@ spec:
               in {{ $value | humanizeDuration }}. For the next step, run `kubectl -n kube-system
               exec deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/certificates
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/certificates.md
             summary: The {{ $labels.role }} certificate of etcd cluster {{ $labels.cluster }}
               expires soon.
           expr: min by (cluster, role, source, subject) (etcd_dr_cert_not_after_seconds) - time()
@@ -1361,7 +1338,6 @@ spec:
               in {{ $value | humanizeDuration }}. For the next step, run `kubectl -n kube-system
               exec deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/certificates
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/certificates.md
             summary: The {{ $labels.role }} certificate of etcd cluster {{ $labels.cluster }}
               is about to expire.
           expr: min by (cluster, role, source, subject) (etcd_dr_cert_not_after_seconds) - time()
@@ -1376,7 +1352,6 @@ spec:
               For the next step, run `kubectl -n kube-system exec deployment/etcd-dr -- etcd-dr
               status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/findings
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/findings.md
             summary: etcd cluster {{ $labels.cluster }} has the critical finding {{ $labels.code
               }}{{ with $labels.member }} on member {{ . }}{{ end }}.
           expr: max by (cluster, code, member) (etcd_dr_finding{severity="critical", code!~"quorum[.].*|alarm[.].*|certificate[.].*|snapshot[.].*|members[.]diverged|db[.]near_quota|data[.]mass_deletion|drill[.].*|objective[.].*"})
@@ -1391,7 +1366,6 @@ spec:
               kube-system exec deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster
               }}`.
             runbook_command: etcd-dr docs runbooks/findings
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/findings.md
             summary: etcd cluster {{ $labels.cluster }} has the warning {{ $labels.code }}{{
               with $labels.member }} on member {{ . }}{{ end }}.
           expr: max by (cluster, code, member) (etcd_dr_finding{severity="warning", code!~"quorum[.].*|certificate[.].*|changes[.](stopped|behind|gap|disagrees)|snapshot[.].*|signature[.].*|store[.].*|drill[.].*|member[.](unreachable|learner_stuck|never_started|revision_lag)|members[.](removed|learner)_in_database|etcd[.]downgrade_open|db[.]near_quota|objective[.](rpo|rto)_.*"})
@@ -1409,7 +1383,6 @@ spec:
               kube-system exec deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster
               }}`.
             runbook_command: etcd-dr docs runbooks/drills
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/drills.md
             summary: Restore drill of etcd cluster {{ $labels.cluster }} failed.
           expr: min by (cluster, store) (etcd_dr_drill_last_result) == 0
           labels:
@@ -1421,7 +1394,6 @@ spec:
               For the next step, run `kubectl -n kube-system exec deployment/etcd-dr -- etcd-dr
               status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/drills
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/drills.md
             summary: Restore drill of etcd cluster {{ $labels.cluster }} is overdue.
           expr: time() - (max by (cluster, store) (etcd_dr_drill_last_success_timestamp_seconds)
             > 0) > on (cluster, store) ( max by (cluster, store) (etcd_dr_drill_max_age_seconds)
@@ -1437,7 +1409,6 @@ spec:
               {{ $labels.store }} yet. For the next step, run `kubectl -n kube-system exec deployment/etcd-dr
               -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/drills
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/drills.md
             summary: No restore drill of etcd cluster {{ $labels.cluster }} has ever passed.
           expr: max by (cluster, store) (etcd_dr_drill_last_success_timestamp_seconds) == 0
             and on (cluster, store) max by (cluster, store) (etcd_dr_drill_max_age_seconds)
@@ -1458,7 +1429,6 @@ spec:
               node, or on a machine with ssh access to the nodes, with the store's credentials
               exported.
             runbook_command: etcd-dr docs runbooks/recovery
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/recovery.md
             summary: Recovery of etcd cluster {{ $labels.cluster }} has a failed step.
           expr: time() - max by (cluster, recovery) (etcd_dr_recovery_step_started_timestamp_seconds)
             > 5 * 60 and on (cluster, recovery) max by (cluster, recovery) (etcd_dr_recovery_state{state="failed"})
@@ -1476,7 +1446,6 @@ spec:
               (sudo su -) on a control-plane node, or on a machine with ssh access to the nodes,
               with the store's credentials exported.
             runbook_command: etcd-dr docs runbooks/recovery
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/recovery.md
             summary: Recovery of etcd cluster {{ $labels.cluster }} is not making progress.
           expr: time() - max by (cluster, recovery) (etcd_dr_recovery_step_started_timestamp_seconds)
             > 30 * 60 and on (cluster, recovery) max by (cluster, recovery) (etcd_dr_recovery_state{state=~"running|stopped|aborting|locked|damaged"})
@@ -1494,7 +1463,6 @@ spec:
               -n kube-system exec deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster
               }}`.
             runbook_command: etcd-dr docs runbooks/objectives
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
             summary: RPO of etcd cluster {{ $labels.cluster }} is exceeded.
           expr: min by (cluster, store) (etcd_dr_rpo_seconds) > on (cluster, store) max by (cluster,
             store) (etcd_dr_rpo_objective_seconds)
@@ -1508,7 +1476,6 @@ spec:
               no snapshot is verified. For the cause and the next step, run `kubectl -n kube-system
               exec deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/objectives
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
             summary: RPO of etcd cluster {{ $labels.cluster }} is at risk.
           expr: max by (cluster, store) (etcd_dr_objective_status{objective="rpo", status=~"at-risk|broken"})
             == 1
@@ -1523,7 +1490,6 @@ spec:
               step, run `kubectl -n kube-system exec deployment/etcd-dr -- etcd-dr status --cluster
               {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/objectives
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
             summary: RPO error budget of etcd cluster {{ $labels.cluster }} is exhausted.
           expr: max by (cluster, store) (etcd_dr_rpo_budget_left_ratio) < 0
           for: 30m
@@ -1537,7 +1503,6 @@ spec:
               since then. For the next step, run `kubectl -n kube-system exec deployment/etcd-dr
               -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/objectives
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
             summary: RTO of etcd cluster {{ $labels.cluster }} is at risk.
           expr: max by (cluster, store) (etcd_dr_objective_status{objective="rto", status=~"at-risk|broken"})
             == 1
@@ -1555,7 +1520,6 @@ spec:
               (sudo su -) on a control-plane node, or on a machine with ssh access to the nodes,
               with the store's credentials exported.
             runbook_command: etcd-dr docs runbooks/operator
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/operator.md
             summary: etcd-dr has disappeared from Prometheus.
           expr: absent_over_time(etcd_dr_build_info[10m])
           for: 5m
@@ -1569,7 +1533,6 @@ spec:
               kube-system exec deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster
               }}`.
             runbook_command: etcd-dr docs runbooks/operator
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/operator.md
             summary: Health checks of etcd cluster {{ $labels.cluster }} have stalled.
           expr: time() - max by (cluster) (etcd_dr_health_round_timestamp_seconds) > 10 * 60
           for: 2m
@@ -1582,7 +1545,6 @@ spec:
               verified. To see how much data is at risk, run `kubectl -n kube-system exec deployment/etcd-dr
               -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/replicas
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/replicas.md
             summary: No etcd-dr replica is the leader for cluster {{ $labels.cluster }}.
           expr: max by (cluster) (etcd_dr_leader) == 0 unless on () max by (mode) (etcd_dr_leadership_mode{mode="survival"})
             == 1
@@ -1597,7 +1559,6 @@ spec:
               backups are still current, run `kubectl -n kube-system exec deployment/etcd-dr
               -- etcd-dr status --cluster {{ $labels.cluster }}`.'
             runbook_command: etcd-dr docs runbooks/replicas
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/replicas.md
             summary: Multiple etcd-dr replicas are the leader for cluster {{ $labels.cluster
               }}.
           expr: sum by (cluster) (etcd_dr_leader) > 1
@@ -1613,7 +1574,6 @@ spec:
               prod` in a root shell (sudo su -) on a control-plane node, or on a machine with
               ssh access to the nodes, with the store's credentials exported.
             runbook_command: etcd-dr docs runbooks/replicas
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/replicas.md
             summary: etcd-dr cannot reach the Kubernetes API.
           expr: max by (mode) (etcd_dr_leadership_mode{mode="survival"}) == 1
           for: 10m
@@ -1626,7 +1586,6 @@ spec:
               and the next step. To see whether you could recover, run `kubectl -n kube-system
               exec deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/operator
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/operator.md
             summary: The {{ $labels.task }} task for etcd cluster {{ $labels.cluster }} is failing.
           expr: max by (cluster, task) (etcd_dr_job_failing{task!~"snapshot|catalogue|health"}
             and on (cluster, instance) etcd_dr_leader == 1) == 1
@@ -1640,7 +1599,6 @@ spec:
               $value }} in the last 30 minutes). To see the problems that you may have missed,
               run `kubectl -n kube-system exec deployment/etcd-dr -- etcd-dr status`.
             runbook_command: etcd-dr docs runbooks/notifications
-            runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/notifications.md
             summary: etcd-dr is failing to send notifications to {{ $labels.receiver }}.
           expr: sum by (receiver) (increase(etcd_dr_notifications_total{result=~"failed|dropped"}[30m]))
             > 0

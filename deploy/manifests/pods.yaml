@@ -1346,11 +1346,14 @@ spec:
               value: /var/lib/etcd-dr/scratch
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
-              value: "c9a7b8e7f3f42d72"
+              value: "3e969f87852fc983"
             - name: ETCD_DR_KUBERNETES__RECOVERIES
               value: "true"
             - name: ETCD_DR_STATE_DIR
               value: /var/lib/etcd-dr/recovery
+            # `etcd-dr status` uses this name in the command that gives the operator its signing key.
+            - name: OPERATOR_SIGNING_SECRET
+              value: etcd-dr/etcd-dr-signing
           ports:
             - {name: metrics, containerPort: 9379}
           # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix
@@ -1390,7 +1393,14 @@ spec:
             - {name: store-credentials, mountPath: /etc/etcd-dr/store, readOnly: true}
       volumes:
         - name: config
-          configMap: {name: etcd-dr}
+          projected:
+            sources:
+              - configMap: {name: etcd-dr}
+              # The running operator starts to sign as soon as this key appears next to its configuration.
+              - secret:
+                  name: etcd-dr-signing
+                  optional: true
+                  items: [{key: signing.key, path: signing.key, mode: 0440}]
         - name: scratch
           emptyDir:
             sizeLimit: 8Gi

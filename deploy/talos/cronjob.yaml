@@ -1,5 +1,6 @@
 # Takes a snapshot every ten minutes without the operator, so there is no schedule state, retention or metrics. Set the
-# image, the store and the recipient. The S3 credentials are read from the Secret etcd-dr-store.
+# image, the store and the recipient. The S3 credentials are read from the Secret etcd-dr-store, and the signing key
+# from the Secret etcd-dr-signing.
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -38,6 +39,7 @@ spec:
                 - --cluster=prod
                 - --store=s3://backups/etcd
                 - --recipient=age1REPLACE
+                - --signing-key=/signing/signing.key
               env:
                 - {name: TALOSCONFIG, value: /var/run/secrets/talos.dev/config}
                 - {name: TMPDIR, value: /scratch}
@@ -52,9 +54,12 @@ spec:
                 limits: {cpu: "2", memory: 512Mi, ephemeral-storage: 10Gi}
               volumeMounts:
                 - {name: talos, mountPath: /var/run/secrets/talos.dev, readOnly: true}
+                - {name: signing, mountPath: /signing, readOnly: true}
                 - {name: scratch, mountPath: /scratch}
           volumes:
             - name: talos
               secret: {secretName: etcd-dr-talos, defaultMode: 0440}
+            - name: signing
+              secret: {secretName: etcd-dr-signing, defaultMode: 0440}
             - name: scratch
               emptyDir: {sizeLimit: 9Gi}

@@ -74,7 +74,7 @@ class RenderedChart(dict[str, list[Manifest]]):
 
     def mounted_config(self, pod: Manifest) -> str:
         """Return the text of the configuration file that a pod mounts."""
-        [name] = [volume["configMap"]["name"] for volume in pod["volumes"] if volume["name"] == "config"]
+        name = config_sources(pod)[0]["configMap"]["name"]
         [data] = [config_map["data"] for config_map in self["ConfigMap"] if config_map["metadata"]["name"] == name]
         return data["etcd-dr.yaml"]
 
@@ -115,6 +115,12 @@ class Chart:
 
 _RENDER_CACHE: dict[object, RenderedChart] = {}
 """Many tests render the same values."""
+
+
+def config_sources(pod: Manifest) -> list[Manifest]:
+    """Return the ConfigMap of a pod's configuration directory, followed by the other sources of its files."""
+    [volume] = [volume for volume in pod["volumes"] if volume["name"] == "config"]
+    return volume["projected"]["sources"] if "projected" in volume else [volume]
 
 
 def manifests(text: str) -> Iterator[Manifest]:

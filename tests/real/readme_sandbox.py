@@ -192,22 +192,36 @@ esac
 
 @contextmanager
 def control_plane_node(etcd: EtcdBinaries, *, zstd: Path) -> Iterator[Sandbox]:
+    """Yield a `node_in_network` that has a network of its own."""
+    with private_network() as network, node_in_network(network, etcd, {"zstd": f'exec {zstd} "$@"'}) as sandbox:
+        yield sandbox
+
+
+@contextmanager
+def private_network() -> Iterator[Network]:
+    with (
+        tempfile.TemporaryDirectory(prefix="etcd-dr-test-", ignore_cleanup_errors=True) as name,
+        Network(Path(name)) as network,
+    ):
+        yield network
+
+
+@contextmanager
+def node_in_network(network: Network, etcd: EtcdBinaries, programs: Mapping[str, str]) -> Iterator[Sandbox]:
     """Yield a sandbox that is set up like a kubeadm node, with etcd running and the archive in root's home.
 
     etcd, its certificates and the S3 server are real. The kubelet, crictl and systemctl are fakes.
     """
     programs = {
         "sudo": 'exec "$@"',
-        "zstd": f'exec {zstd} "$@"',
+        **programs,
         "etcdctl": _ETCDCTL.format(etcdctl=etcd.etcdctl),
         "crictl": f'exec {sys.executable} -I -S {crictl.__file__} {_KUBELET} "$@"',
         "systemctl": _SYSTEMCTL,
     }
     with (
-        tempfile.TemporaryDirectory(prefix="etcd-dr-test-", ignore_cleanup_errors=True) as name,
-        Network(Path(name)) as network,
-        ExternalS3Server(Path(name) / "store", network) as store,
-        Sandbox(Path(name), programs=programs, enter=network.enter) as sandbox,
+        ExternalS3Server(network.directory / "store", network) as store,
+        Sandbox(network.directory, programs=programs, enter=network.enter) as sandbox,
     ):
         network.run("ip", "address", "add", f"{_ADDRESS}/32", "dev", "lo")
         store.make_bucket("company-backups")

@@ -97,14 +97,13 @@ def test_alert_names_are_unique_and_prefixed() -> None:
     assert all(name.startswith("EtcdDR") for name in ALERTS)
 
 
-def test_runbook_command_of_every_alert_prints_the_linked_runbook(rules: dict[str, Any], tmp_path: Path) -> None:
-    annotations = [rule["annotations"] for rule in rules.values()]
-    runbooks = {(entry["runbook_command"], Path(entry["runbook_url"]).name) for entry in annotations}
+def test_runbook_command_of_every_alert_prints_a_runbook(rules: dict[str, Any], tmp_path: Path) -> None:
+    commands = {rule["annotations"]["runbook_command"] for rule in rules.values()}
     cli = CommandLine(tmp_path, {})
 
-    for command, file_name in runbooks:
+    for command in commands:
         program, *arguments = command.split()
-        title = (PROJECT / "docs" / "runbooks" / file_name).read_text().partition("\n")[0]
+        title = (PROJECT / "docs" / "runbooks" / f"{Path(command).name}.md").read_text().partition("\n")[0]
 
         assert program == "etcd-dr"
         assert cli(*arguments).out.startswith(f"{title}\n"), command

@@ -171,7 +171,7 @@ def test_alerts_have_runbooks_and_can_be_disabled_and_labeled(chart: Chart) -> N
     for alert in default:
         assert alert["labels"]["severity"] in ("info", "warning", "critical"), alert
         assert all(alert["annotations"][name] for name in ("summary", "description")), alert
-        assert (PROJECT / "docs" / "runbooks" / Path(alert["annotations"]["runbook_url"]).name).is_file(), alert
+        assert (PROJECT / "docs" / f"{alert['annotations']['runbook_command'].split()[-1]}.md").is_file(), alert
     assert {alert["alert"] for alert in default} - {alert["alert"] for alert in changed} == {"EtcdDRQuorumLost"}
     assert {alert["labels"]["team"] for alert in changed} == {"platform"}
 
@@ -349,7 +349,7 @@ def restore_commands(text: str) -> list[list[str]]:
 def test_notes_are_short_and_list_what_to_keep(chart: Chart) -> None:
     text = release_notes(chart, KUBEADM)
 
-    assert len(text.splitlines()) <= 22
+    assert len(text.splitlines()) <= 25
     assert all(part in text for part in ("helm test", "s3://company-backups/etcd", "etcd-dr-store", "private key"))
     assert "-- etcd-dr status\n" in text
     assert "in a root shell (sudo su -)" in text
@@ -359,7 +359,7 @@ def test_notes_are_short_and_list_what_to_keep(chart: Chart) -> None:
 def test_notes_run_only_commands_in_the_pod_that_a_pinned_image_has(chart: Chart) -> None:
     text = release_notes(chart, ALL_VALUES)
 
-    assert re.findall(r" exec .* -- etcd-dr (\w+ \w+)", text) == ["snapshot list", "snapshot sign"]
+    assert re.findall(r" exec .* -- etcd-dr (\w+ \w+)", text) == ["snapshot list"]
     assert repeated_statements(text) == []
 
 

@@ -17,6 +17,7 @@ from real.helm_chart import (
     Chart,
     Overrides,
     RenderedChart,
+    config_sources,
     manifests,
 )
 from real.helm_cluster import HelmCluster
@@ -148,7 +149,7 @@ def test_upgrade_keeps_the_config_map_of_old_pods_and_selects_the_master_label_o
     hooks = cluster.kubectl("create", "--dry-run=server", "-f", "-", stdin=cluster.helm("get", "hooks", "etcd-dr"))
     wait_for("the ReplicaSet", lambda: bool(cluster.get("replicasets")["items"]), seconds=120)
     [old_set] = cluster.get("replicasets")["items"]
-    name = old_set["spec"]["template"]["spec"]["volumes"][0]["configMap"]["name"]
+    name = config_sources(old_set["spec"]["template"]["spec"])[0]["configMap"]["name"]
     data = cluster.get("configmap", name)["data"]
 
     upgrade = cluster.try_helm("upgrade", *changed, "--no-hooks")

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from etcd_dr.config.load import parse_config
-from real.helm_chart import ALL_VALUES, CHART, HOST_CERTIFICATES, KUBEADM, TALOS, Chart, Overrides
+from real.helm_chart import ALL_VALUES, CHART, HOST_CERTIFICATES, KUBEADM, TALOS, Chart, Overrides, config_sources
 
 pytestmark = pytest.mark.suite("integration")
 
@@ -328,6 +328,38 @@ def test_pod_mounts_only_the_signing_key_of_its_node(chart: Chart) -> None:
     assert {item["path"] for item in volume["secret"]["items"]} == {"cp1/signing.key", "cp2/signing.key"}
     assert rendered.config["trust"] == {"signing_key": "/etc/etcd-dr/signing/signing.key"}
     assert "NODE_NAME" in rendered.env
+    assert "OPERATOR_SIGNING_SECRET" not in rendered.env
+
+
+@pytest.mark.parametrize(
+    ("overrides", "secret", "optional_secrets"),
+    [
+        pytest.param({}, "etcd-dr/release-etcd-dr-signing", ["release-etcd-dr-signing"], id="default"),
+        pytest.param({"signing.secretName": "keys"}, "etcd-dr/keys", [], id="named Secret"),
+        pytest.param({"config.trust.signing_key": "/vault/secrets/key"}, None, [], id="another file"),
+        pytest.param({"env.ETCD_DR_TRUST__SIGNING_KEY": "/vault/secrets/key"}, None, [], id="variable"),
+    ],
+)
+def test_operator_knows_the_secret_from_which_it_gets_its_signing_key(
+    chart: Chart, overrides: Overrides, secret: str | None, optional_secrets: list[str]
+) -> None:
+    rendered = chart.render(TALOS, overrides)
+
+    secrets = [source["secret"] for source in config_sources(rendered.pod)[1:]]
+    assert rendered.env.get("OPERATOR_SIGNING_SECRET") == secret
+    assert [source["name"] for source in secrets if source["optional"]] == optional_secrets
+
+
+@pytest.mark.parametrize(
+    ("overrides", "limit"),
+    [
+        ({}, "512Mi"),
+        ({"config.clusters[0].drill.cron": "@daily"}, "2Gi"),
+        ({"config.clusters[0].drill.cron": "@daily", "resources.limits.memory": "1Gi"}, "1Gi"),
+    ],
+)
+def test_default_memory_limit_leaves_room_for_scheduled_drills(chart: Chart, overrides: Overrides, limit: str) -> None:
+    assert chart.render(TALOS, overrides).container["resources"]["limits"]["memory"] == limit
 
 
 CLUSTER = "config.clusters[0]"

@@ -96,7 +96,7 @@ def test_image_runs_without_root_and_shell_and_finds_every_etcd() -> None:
 
 def test_chart_documents_its_version_crds_and_values() -> None:
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text(encoding="utf-8"))
-    lists = ("images", "links", "crds", "crdsExamples", "recommendations", "changes")
+    lists = ("images", "crds", "crdsExamples", "recommendations", "changes")
     annotations = {name: yaml.safe_load(chart["annotations"][f"artifacthub.io/{name}"]) for name in lists}
     crds = [yaml.safe_load(path.read_text(encoding="utf-8")) for path in CHART.glob("files/crds/*.yaml")]
 

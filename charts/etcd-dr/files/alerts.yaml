@@ -7,7 +7,6 @@ its replacement, expose each series twice with different labels. That must not d
 break a join. If it matters how disagreeing replicas are combined, a comment in the rule explains the choice.
 */ -}}
 {{- $settings := .Values.metrics.prometheusRule -}}
-{{- $runbooks := $settings.runbookUrl | trimSuffix "/" -}}
 {{- /* Templates that Prometheus expands, not Helm. */ -}}
 {{- $cluster := "{{ $labels.cluster }}" -}}
 {{- $store := "{{ $labels.store }}" -}}
@@ -52,7 +51,6 @@ groups:
           description: >-
             The snapshot was taken {{ $duration }} ago, and a restore from it would lose all later writes. For the cause
             and the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/snapshots.md
           runbook_command: etcd-dr docs runbooks/snapshots
       # When the newest verified snapshot has been older than 3 schedule intervals for 15 minutes
       - alert: EtcdDRSnapshotStaleCritical
@@ -67,7 +65,6 @@ groups:
           description: >-
             The snapshot was taken {{ $duration }} ago, and a restore from it would lose all later writes. For the cause
             and the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/snapshots.md
           runbook_command: etcd-dr docs runbooks/snapshots
       # When snapshots are scheduled, but there has been no verified snapshot for 30 minutes
       - alert: EtcdDRSnapshotNeverSucceeded
@@ -81,7 +78,6 @@ groups:
           description: >-
             Snapshots are scheduled, but store {{ $store }} has nothing to restore. For the next step, run
             {{ $status }}.
-          runbook_url: {{ $runbooks }}/snapshots.md
           runbook_command: etcd-dr docs runbooks/snapshots
       # When two consecutive snapshot runs have failed
       - alert: EtcdDRSnapshotFailing
@@ -92,7 +88,6 @@ groups:
           description: >-
             The last {{ $value }} runs failed. The snapshot.failed events in the operator log have the causes. To see
             how much data is at risk, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/snapshots.md
           runbook_command: etcd-dr docs runbooks/snapshots
       # When the store has at least two snapshots, but fewer than two are verified
       - alert: EtcdDRTooFewRestorePoints
@@ -108,7 +103,6 @@ groups:
           description: >-
             Store {{ $store }} has {{ $value }}, and the minimum is {{ $settings.minRestorePoints }}. To see whether you
             could recover, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/snapshots.md
           runbook_command: etcd-dr docs runbooks/snapshots
       # When a stored object differs from the uploaded data or from the members' data, or a record cannot be parsed
       - alert: EtcdDRStoredObjectDamaged
@@ -119,7 +113,6 @@ groups:
           description: >-
             Store {{ $store }} contains objects that cannot be parsed, or that do not match the uploaded data or the
             members' data ({{ $value }} in total). To see whether you could recover, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/snapshots.md
           runbook_command: etcd-dr docs runbooks/snapshots
       # When a snapshot taken after signing was enabled has had no trusted signature for 5 minutes
       - alert: EtcdDRSnapshotUnsigned
@@ -132,7 +125,6 @@ groups:
           description: >-
             Store {{ $store }} is affected ({{ $value }} in total). Either the process that took the snapshots has no
             trusted signing key, or another party has write access to the store. For the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/signatures.md
           runbook_command: etcd-dr docs runbooks/signatures
       # When a snapshot that is listed in a signed record is missing, and its deletion was not recorded
       - alert: EtcdDRSnapshotVanished
@@ -143,7 +135,6 @@ groups:
           description: >-
             Signed records in store {{ $store }} list these snapshots ({{ $value }} in total), and etcd-dr has no record
             of deleting them. For the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/signatures.md
           runbook_command: etcd-dr docs runbooks/signatures
       # When the data in the newest snapshot differs from the data on the live members
       - alert: EtcdDRHashMismatch
@@ -154,7 +145,6 @@ groups:
           description: >-
             The snapshot and a member have different HashKV values at the same revision and compact revision. For the
             next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/divergence.md
           runbook_command: etcd-dr docs runbooks/divergence
       # When the number of live keys differs from the weekly average by more than 50%
       - alert: EtcdDRSnapshotSizeAnomaly
@@ -173,7 +163,6 @@ groups:
           description: >-
             The number of live keys differs from the weekly average by {{ $percent }}. To check for a mass deletion, run
             {{ $status }}. The runbook covers other causes.
-          runbook_url: {{ $runbooks }}/contents.md
           runbook_command: etcd-dr docs runbooks/contents
       # When a large share of all keys has been deleted ([mass-deletion detection](how-to/detect-mass-deletion.md))
       - alert: EtcdDRMassDeletion
@@ -184,7 +173,6 @@ groups:
           description: >-
             The last good snapshot is pinned, and a new snapshot of the remaining data was taken. Do not roll back the
             cluster until you have read the runbook. To see what was deleted and how to restore it, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/mass-deletion.md
           runbook_command: etcd-dr docs runbooks/mass-deletion
       # When configured control-plane files are missing from the newest snapshot
       - alert: EtcdDRCompanionsMissing
@@ -196,7 +184,6 @@ groups:
           description: >-
             A recovery needs the configured certificates, manifests and encryption configuration in addition to the
             database. For the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/snapshots.md
           runbook_command: etcd-dr docs runbooks/snapshots
       # When the newest snapshot has been [insufficient for reprovisioning](concepts/recovery-readiness.md#loss-of-all-machines) for
       # 30 minutes
@@ -212,7 +199,6 @@ groups:
           description: >-
             The newest snapshot lacks files that a new control plane needs, such as the CA keys or the encryption
             configuration, or the files do not match its data. For the cause and the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/snapshots.md
           runbook_command: etcd-dr docs runbooks/snapshots
       # When the [readiness verdict](concepts/recovery-readiness.md#results) has been "no" for 30 minutes, and no snapshots are
       # scheduled
@@ -227,7 +213,6 @@ groups:
           summary: etcd cluster {{ $cluster }} is not currently recoverable.
           description: >-
             Store {{ $store }} has no verified snapshot. For the cause and the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/snapshots.md
           runbook_command: etcd-dr docs runbooks/snapshots
       # When at least one replica has been unable to read the store for 15 minutes
       - alert: EtcdDRStoreUnreachable
@@ -240,7 +225,6 @@ groups:
           description: >-
             At least one etcd-dr replica cannot upload or verify snapshots in this store. For the cause and the next
             step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/store.md
           runbook_command: etcd-dr docs runbooks/store
       # When no replica has been able to read the store for two hours
       - alert: EtcdDRStoreUnreachableCritical
@@ -253,7 +237,6 @@ groups:
           description: >-
             Unless the cluster has a working copy, new snapshots cannot be uploaded, and existing snapshots cannot be
             downloaded for a recovery. For the cause and the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/store.md
           runbook_command: etcd-dr docs runbooks/store
       # When an object lock has blocked deletions for a day
       - alert: EtcdDRRetentionBlocked
@@ -265,7 +248,6 @@ groups:
           description: >-
             An object lock lasts longer than the retention policy, so storage usage is growing. To check that backups
             are still current, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/store.md
           runbook_command: etcd-dr docs runbooks/store
       # When a store has been more than 30 minutes behind another store of the same cluster for 10 minutes
       - alert: EtcdDRCopyLagging
@@ -278,7 +260,6 @@ groups:
           description: >-
             This store is {{ $duration }} behind the others. A recovery from it alone would lose more data than usual.
             For the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/copies.md
           runbook_command: etcd-dr docs runbooks/copies
       # When one of a cluster's stores has been unreadable or has failed to receive backups for 30 minutes
       - alert: EtcdDRCopyFailing
@@ -292,7 +273,6 @@ groups:
           summary: Backups of etcd cluster {{ $cluster }} cannot be copied to store {{ $store }}.
           description: >-
             The operator cannot read this store, or cannot write to it. For the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/copies.md
           runbook_command: etcd-dr docs runbooks/copies
       # When a damaged object in one of a cluster's stores has not been repaired for 30 minutes
       - alert: EtcdDRCopyDamaged
@@ -304,7 +284,6 @@ groups:
           description: >-
             The objects ({{ $value }} in total) could not be repaired from another store. For the next step, run
             {{ $status }}.
-          runbook_url: {{ $runbooks }}/copies.md
           runbook_command: etcd-dr docs runbooks/copies
   - name: etcd-dr.changes
     rules:
@@ -321,7 +300,6 @@ groups:
           description: >-
             No replica is writing the change log to store {{ $store }}. A restore would lose the writes since the last
             snapshot. For the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/changes.md
           runbook_command: etcd-dr docs runbooks/changes
       # When the change log has lagged for 2 minutes by more than six upload intervals (at least three minutes)
       - alert: EtcdDRChangesBehind
@@ -337,7 +315,6 @@ groups:
           description: >-
             The change log in store {{ $store }} is {{ $duration }} behind. Newer changes are either buffered on the
             operator's disk or not recorded. For the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/changes.md
           runbook_command: etcd-dr docs runbooks/changes
       # When a gap in the change log ended within the last hour
       - alert: EtcdDRChangesGap
@@ -351,7 +328,6 @@ groups:
           summary: Change log of etcd cluster {{ $cluster }} has a gap.
           description: >-
             For a period of {{ $duration }}, snapshots are the only restore points. For details, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/changes.md
           runbook_command: etcd-dr docs runbooks/changes
       # When the change log differs from the newest snapshot that it was compared with
       - alert: EtcdDRChangesDisagree
@@ -362,7 +338,6 @@ groups:
           description: >-
             The affected part of the change log in store {{ $store }} will not be used for recovery. The snapshot's
             verification results are not affected. For the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/changes.md
           runbook_command: etcd-dr docs runbooks/changes
   - name: etcd-dr.members
     rules:
@@ -380,7 +355,6 @@ groups:
             Without quorum, writes and linearizable reads fail. Do not delete any data or remove any member. Run
             {{ $restore }}. It checks the members, offers the least destructive recovery method first, and changes
             nothing until you confirm.
-          runbook_url: {{ $runbooks }}/quorum.md
           runbook_command: etcd-dr docs runbooks/quorum
       # When the cluster has been one member failure away from losing quorum for 10 minutes
       - alert: EtcdDRNoFaultTolerance
@@ -395,7 +369,6 @@ groups:
           description: >-
             A member is down or lagging. Repair or replace it before you make any other change. To find the cause, run
             {{ $doctor }}.
-          runbook_url: {{ $runbooks }}/quorum.md
           runbook_command: etcd-dr docs runbooks/quorum
       # When a member has not responded, or has denied access, for 10 minutes
       - alert: EtcdDRMemberDown
@@ -407,7 +380,6 @@ groups:
           description: >-
             The member is down, was never started, is unreachable from etcd-dr, or rejects etcd-dr's credentials or
             certificate. To find the cause, run {{ $doctor }}.
-          runbook_url: {{ $runbooks }}/members.md
           runbook_command: etcd-dr docs runbooks/members
       # When a learner has not been promoted for 15 minutes ([thresholds](health-thresholds.md))
       - alert: EtcdDRLearnerStuck
@@ -418,7 +390,6 @@ groups:
           summary: Learner {{ $member }} of etcd cluster {{ $cluster }} has not been promoted.
           description: >-
             Learners do not vote, so this member adds no fault tolerance. For the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/members.md
           runbook_command: etcd-dr docs runbooks/members
       # When a member is more than 10,000 revisions behind
       - alert: EtcdDRRevisionLag
@@ -433,7 +404,6 @@ groups:
           description: >-
             The member is {{ $value }} revisions behind the most up-to-date member, so its serializable reads return
             stale data. To find the cause, run {{ $doctor }}.
-          runbook_url: {{ $runbooks }}/members.md
           runbook_command: etcd-dr docs runbooks/members
       # When two checks have found that members have different data at the same revision
       - alert: EtcdDRMembersDiverged
@@ -444,7 +414,6 @@ groups:
           description: >-
             The data differs at the same revision, so read results depend on which member serves the request. For the
             next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/divergence.md
           runbook_command: etcd-dr docs runbooks/divergence
       # When etcd has raised a NOSPACE or CORRUPT alarm
       - alert: EtcdDRAlarmActive
@@ -456,7 +425,6 @@ groups:
             NOSPACE means that the cluster rejects writes. CORRUPT means that a member's data cannot be trusted. Run
             {{ $restore }}. It offers the least destructive recovery method first, and changes nothing until you
             confirm.
-          runbook_url: {{ $runbooks }}/space.md
           runbook_command: etcd-dr docs runbooks/space
       # When a database uses more than 80% of its quota
       - alert: EtcdDRDatabaseNearQuota
@@ -471,7 +439,6 @@ groups:
           description: >-
             The database uses {{ $percent }} of the quota. At 100%, the entire cluster rejects writes. For the next
             step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/space.md
           runbook_command: etcd-dr docs runbooks/space
       # When a certificate of etcd or etcd-dr expires within 30 days
       - alert: EtcdDRCertificateExpiry
@@ -488,7 +455,6 @@ groups:
           description: >-
             The certificate {{ "{{ $labels.subject }}" }} ({{ "{{ $labels.source }}" }}) expires in {{ $duration }}. For
             the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/certificates.md
           runbook_command: etcd-dr docs runbooks/certificates
       # When a certificate of etcd or etcd-dr expires within 7 days
       - alert: EtcdDRCertificateExpiryCritical
@@ -503,7 +469,6 @@ groups:
           description: >-
             The certificate {{ "{{ $labels.subject }}" }} ({{ "{{ $labels.source }}" }}) expires in {{ $duration }}. For
             the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/certificates.md
           runbook_command: etcd-dr docs runbooks/certificates
       # When a [health rule](findings.md) without a dedicated alert has reported a critical finding for 5 minutes
       - alert: EtcdDRFindingCritical
@@ -517,7 +482,6 @@ groups:
           summary: etcd cluster {{ $cluster }} has the critical finding {{ "{{ $labels.code }}" }}{{ "{{ with $labels.member }}" }} on member {{ "{{ . }}" }}{{ "{{ end }}" }}.
           description: >-
             The problem is causing a failure now, or will cause one within days. For the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/findings.md
           runbook_command: etcd-dr docs runbooks/findings
       # When a [health rule](findings.md) without a dedicated alert has reported a warning for 30 minutes
       - alert: EtcdDRFindingWarning
@@ -531,7 +495,6 @@ groups:
           summary: etcd cluster {{ $cluster }} has the warning {{ "{{ $labels.code }}" }}{{ "{{ with $labels.member }}" }} on member {{ "{{ . }}" }}{{ "{{ end }}" }}.
           description: >-
             The problem needs attention soon. For the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/findings.md
           runbook_command: etcd-dr docs runbooks/findings
   - name: etcd-dr.drills
     rules:
@@ -544,7 +507,6 @@ groups:
           description: >-
             Either the temporary etcd rejected the restored data, or that data did not match the snapshot. To see
             whether you could recover, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/drills.md
           runbook_command: etcd-dr docs runbooks/drills
       # When the last successful drill is older than `drill.max_age` (default: two intervals of `drill.cron`, or 8 days
       # if neither is set)
@@ -561,7 +523,6 @@ groups:
           summary: Restore drill of etcd cluster {{ $cluster }} is overdue.
           description: >-
             The last successful drill was {{ $duration }} ago. For the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/drills.md
           runbook_command: etcd-dr docs runbooks/drills
       # When drills are configured, but no drill has ever passed
       - alert: EtcdDRDrillNever
@@ -575,7 +536,6 @@ groups:
           description: >-
             Drills are configured, but none has restored a snapshot from store {{ $store }} yet. For the next step, run
             {{ $status }}.
-          runbook_url: {{ $runbooks }}/drills.md
           runbook_command: etcd-dr docs runbooks/drills
   - name: etcd-dr.recovery
     rules:
@@ -595,7 +555,6 @@ groups:
           description: >-
             There has been no progress for {{ $duration }}, and the cluster may be only partially recovered. To decide
             whether to resume or abort, run {{ $recoveryStatus }}.
-          runbook_url: {{ $runbooks }}/recovery.md
           runbook_command: etcd-dr docs runbooks/recovery
       # When an unfinished recovery has not written to its journal for 30 minutes, or a recovery did not release its
       # lock
@@ -614,7 +573,6 @@ groups:
           description: >-
             The journal has not been written for {{ $duration }}, or the recovery did not release its lock. For the next
             step, run {{ $recoveryStatus }}.
-          runbook_url: {{ $runbooks }}/recovery.md
           runbook_command: etcd-dr docs runbooks/recovery
   - name: etcd-dr.objectives
     rules:
@@ -631,7 +589,6 @@ groups:
           description: >-
             The writes of the last {{ $duration }} cannot be restored from store {{ $store }}. For the cause and the
             next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/objectives.md
           runbook_command: etcd-dr docs runbooks/objectives
       # When the RPO will be exceeded unless you intervene
       - alert: EtcdDRRPOAtRisk
@@ -644,7 +601,6 @@ groups:
           description: >-
             The next snapshot is scheduled too late, recent snapshots failed, or no snapshot is verified. For the cause
             and the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/objectives.md
           runbook_command: etcd-dr docs runbooks/objectives
       # When the RPO has been exceeded for more time than `objectives.rpo_target_ratio` allows
       - alert: EtcdDRRPOBudgetSpent
@@ -656,7 +612,6 @@ groups:
           description: >-
             The recovery point objective was exceeded for more time than objectives.rpo_target_ratio allows. The
             remaining budget is {{ $percent }}. For the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/objectives.md
           runbook_command: etcd-dr docs runbooks/objectives
       # When the estimated recovery time is close to or above `objectives.rto`
       - alert: EtcdDRRTOAtRisk
@@ -668,7 +623,6 @@ groups:
           description: >-
             The estimated recovery time is close to or above the objective. The estimate is based on the last successful
             drill and the growth of the database since then. For the next step, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/objectives.md
           runbook_command: etcd-dr docs runbooks/objectives
   - name: etcd-dr.itself
     rules:
@@ -683,7 +637,6 @@ groups:
           description: >-
             No metrics have arrived for 15 minutes, so no other etcd-dr alert can fire. To check etcd and its backups
             without Prometheus, run {{ $anyStatus }} {{ $where }}.
-          runbook_url: {{ $runbooks }}/operator.md
           runbook_command: etcd-dr docs runbooks/operator
       # When the last health check started more than 10 minutes ago
       - alert: EtcdDRWatchStale
@@ -697,7 +650,6 @@ groups:
           description: >-
             The last check started {{ $duration }} ago, so the reported quorum status is out of date. For the current
             status, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/operator.md
           runbook_command: etcd-dr docs runbooks/operator
       # When no replica has been the leader for a cluster for 10 minutes
       - alert: EtcdDRNoLeader
@@ -712,7 +664,6 @@ groups:
           description: >-
             The cluster is still monitored, but no snapshots are being taken or verified. To see how much data is at
             risk, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/replicas.md
           runbook_command: etcd-dr docs runbooks/replicas
       # When several replicas have been the leader for the same cluster for 15 minutes
       - alert: EtcdDRSeveralLeaders
@@ -724,7 +675,6 @@ groups:
           description: >-
             {{ $value }} replicas duplicate each other's work. They run without leases (config.kubernetes is not set) or
             in different namespaces. To check that backups are still current, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/replicas.md
           runbook_command: etcd-dr docs runbooks/replicas
       # When the Kubernetes API has been unreachable for 10 minutes
       - alert: EtcdDRSurvivalMode
@@ -736,7 +686,6 @@ groups:
           description: >-
             Health checks, metrics and scheduled snapshots continue. Verification, drills and requests made with kubectl
             are paused. To see whether etcd is the cause, run {{ $anyStatus }} {{ $where }}.
-          runbook_url: {{ $runbooks }}/replicas.md
           runbook_command: etcd-dr docs runbooks/replicas
       # When retention, verification, a drill or the cleanup of interrupted uploads has failed
       - alert: EtcdDRJobFailing
@@ -752,7 +701,6 @@ groups:
           description: >-
             The {{ "{{ $labels.task }}" }}.failed event in the operator log has the cause and the next step. To see
             whether you could recover, run {{ $status }}.
-          runbook_url: {{ $runbooks }}/operator.md
           runbook_command: etcd-dr docs runbooks/operator
       # When the operator cannot deliver its webhook notifications
       - alert: EtcdDRNotificationsFailing
@@ -763,5 +711,4 @@ groups:
           description: >-
             The notification.failed events in the operator log have the cause ({{ $value }} in the last 30 minutes). To
             see the problems that you may have missed, run `{{ $inPod }} status`.
-          runbook_url: {{ $runbooks }}/notifications.md
           runbook_command: etcd-dr docs runbooks/notifications

@@ -130,7 +130,7 @@ metrics:
     labels: {}
     additionalRuleLabels: {}
     disabled: {}
-    runbookUrl: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks
+    runbookUrl: ''
     staleIntervals: 1.5
     firstSnapshotMinutes: 30
     minRestorePoints: 2
@@ -176,7 +176,7 @@ metrics.prometheusRule:
   labels: {}
   additionalRuleLabels: {}
   disabled: {}
-  runbookUrl: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks
+  runbookUrl: ''
   staleIntervals: 1.5
   firstSnapshotMinutes: 30
   minRestorePoints: 2

@@ -73,9 +73,10 @@ Do not validate the settings in `config` here. The operator does that, at startu
 {{- if and $scratchBytes (gt $bufferBytes $scratchBytes) }}
 - scratch.sizeLimit {{ $values.scratch.sizeLimit }} is too small to buffer changes while the store is unreachable; use at least {{ ceil (divf $bufferBytes 1073741824) }}Gi plus the size of the largest database, or reduce config.clusters[].change_log.max_waiting_bytes
 {{ end }}
-{{- $memory := include "etcd-dr.bytes" (dig "limits" "memory" "" (default dict $values.resources)) | int64 }}
+{{- $memoryLimit := include "etcd-dr.valueAt" (list (include "etcd-dr.resources" . | fromYaml) "limits.memory") }}
+{{- $memory := include "etcd-dr.bytes" $memoryLimit | int64 }}
 {{- if and $memory (eq $values.scratch.medium "Memory") (gt $bufferBytes $memory) }}
-- scratch.medium "Memory" counts toward resources.limits.memory ({{ $values.resources.limits.memory }}), which is too small to buffer changes while the store is unreachable; remove scratch.medium, or set a limit above {{ ceil (divf $bufferBytes 1073741824) }}Gi
+- scratch.medium "Memory" counts toward resources.limits.memory ({{ $memoryLimit }}), which is too small to buffer changes while the store is unreachable; remove scratch.medium, or set a limit above {{ ceil (divf $bufferBytes 1073741824) }}Gi
 {{ end }}
 {{- if not (regexMatch "^[a-z]([-a-z0-9]*[a-z0-9])?$" (include "etcd-dr.fullname" .)) }}
 - {{ ternary "fullnameOverride" "nameOverride" (not (empty $values.fullnameOverride)) }} results in the invalid Kubernetes name {{ include "etcd-dr.fullname" . | quote }}; use only a-z, 0-9 and '-', and start with a letter

@@ -162,11 +162,29 @@ the chart's context, a top-level key of `config`, and a regular expression for t
 {{- .secretName | default .existingSecret | default "" }}
 {{- end }}
 
-{{- /* The name of the Secret with the signing key, or an empty string if signing is disabled. */}}
+{{- define "etcd-dr.defaultSigningSecret" -}}
+{{- include "etcd-dr.fullname" . | trunc 55 | trimSuffix "-" }}-signing
+{{- end }}
+
+{{- /* The name of the Secret with the signing key, or an empty string if the values neither specify nor create one. */}}
 {{- define "etcd-dr.signingSecret" -}}
 {{- $existing := include "etcd-dr.secret" .Values.signing }}
 {{- if $existing }}{{ $existing }}{{ else if .Values.signing.create -}}
-{{ include "etcd-dr.fullname" . | trunc 55 | trimSuffix "-" }}-signing
+{{ include "etcd-dr.defaultSigningSecret" . }}
+{{- end }}
+{{- end }}
+
+{{- /*
+The name of the Secret whose `signing.key` all replicas use, even if the Secret does not exist yet. Returns an empty
+string if each node has its own key, or if the values select another file.
+*/}}
+{{- define "etcd-dr.sharedSigningSecret" -}}
+{{- $path := include "etcd-dr.valueAt" (list (include "etcd-dr.config" . | fromYaml) "trust.signing_key") }}
+{{- if or .Values.signing.nodes (include "etcd-dr.hasOverride" (list . "trust" "__SIGNING_KEY")) }}
+{{- else if not $path }}
+{{- if not (include "etcd-dr.signingSecret" .) }}{{ include "etcd-dr.defaultSigningSecret" . }}{{ end }}
+{{- else if eq $path "/etc/etcd-dr/signing/signing.key" }}
+{{- include "etcd-dr.signingSecret" . }}
 {{- end }}
 {{- end }}
 
@@ -404,11 +422,21 @@ capabilities: {drop: [ALL]}
 {{- /*
 The resources of all containers in this chart.
 
+A scheduled drill runs etcd in the operator's container, so the memory limit `auto` then leaves room for it.
+
 The ephemeral storage limit includes every disk-backed emptyDir, so `auto` is the sum of their sizes plus space for
 logs. If an emptyDir has no size limit, no limit is set.
 */}}
 {{- define "etcd-dr.resources" -}}
 {{- $resources := default dict .Values.resources | deepCopy }}
+{{- if eq (dig "memory" "" (default dict $resources.limits) | toString) "auto" }}
+{{- $_ := set $resources.limits "memory" "512Mi" }}
+{{- range (include "etcd-dr.config" . | fromYaml).clusters }}
+{{- if or (include "etcd-dr.valueAt" (list . "drill.cron")) (include "etcd-dr.valueAt" (list . "external_backups.drill")) }}
+{{- $_ := set $resources.limits "memory" "2Gi" }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- if eq (dig "limits" "ephemeral-storage" "" $resources | toString) "auto" }}
 {{- $totalMi := 1088 }}
 {{- $isKnown := true }}
@@ -440,15 +468,4 @@ runAsGroup: 65532
 fsGroup: 65532
 {{- end }}
 seccompProfile: {type: RuntimeDefault}
-{{- end }}
-
-{{- /*
-Returns "true" unless the target cluster is known not to have the Prometheus operator's API.
-
-Helm lists kinds such as apps/v1/Deployment only if it discovered them in a cluster, or if a tool such as Argo CD passed
-that cluster's list. Unlike `lookup`, this needs no permissions.
-*/}}
-{{- define "etcd-dr.rendersMonitoring" -}}
-{{- $apis := .Capabilities.APIVersions }}
-{{- if or ($apis.Has "monitoring.coreos.com/v1") (not ($apis.Has "apps/v1/Deployment")) }}true{{ end }}
 {{- end }}

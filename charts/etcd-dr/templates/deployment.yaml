@@ -5,6 +5,7 @@
 {{- end }}
 {{- $replicas := include "etcd-dr.replicas" . | int }}
 {{- $signing := include "etcd-dr.signingSecret" . }}
+{{- $signingKeyMode := ternary "0400" "0440" (not (empty (include "etcd-dr.runsAsRoot" .))) }}
 {{- $affinity := include "etcd-dr.operatorAffinity" . | fromYaml }}
 {{- $needsOwnNode := (default dict $affinity.podAntiAffinity).requiredDuringSchedulingIgnoredDuringExecution }}
 {{- $storeVolumes := include "etcd-dr.storeVolumes" . | fromYamlArray }}
@@ -134,6 +135,11 @@ spec:
             - name: ETCD_DR_KUBERNETES__LEASES__NAME
               value: {{ $leases }}
             {{- end }}
+            {{- with include "etcd-dr.sharedSigningSecret" . }}
+            # `etcd-dr status` uses this name in the command that gives the operator its signing key.
+            - name: OPERATOR_SIGNING_SECRET
+              value: {{ $.Release.Namespace }}/{{ . }}
+            {{- end }}
             {{- if and $signing .Values.signing.nodes (not (contains " NODE_NAME " (include "etcd-dr.envNames" .))) }}
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
@@ -219,7 +225,16 @@ spec:
             {{- end }}
       volumes:
         - name: config
-          configMap: {name: {{ include "etcd-dr.mountedConfigMap" . }}}
+          projected:
+            sources:
+              - configMap: {name: {{ include "etcd-dr.mountedConfigMap" . }}}
+              {{- if and (not $signing) (include "etcd-dr.sharedSigningSecret" .) }}
+              # The running operator starts to sign as soon as this key appears next to its configuration.
+              - secret:
+                  name: {{ include "etcd-dr.defaultSigningSecret" . }}
+                  optional: true
+                  items: [{key: signing.key, path: signing.key, mode: {{ $signingKeyMode }}}]
+              {{- end }}
         - name: scratch
           emptyDir:
             sizeLimit: {{ .Values.scratch.sizeLimit }}
@@ -273,7 +288,7 @@ spec:
         - name: signing
           secret:
             secretName: {{ $signing }}
-            defaultMode: {{ ternary "0400" "0440" (not (empty (include "etcd-dr.runsAsRoot" .))) }}
+            defaultMode: {{ $signingKeyMode }}
             {{- with .Values.signing.nodes }}
             items:
               {{- range . }}

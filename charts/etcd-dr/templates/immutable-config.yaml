@@ -14,9 +14,10 @@ the old pods can therefore still restart, and their ReplicaSet can still replace
 {{- $owner := first (default (list dict) .metadata.ownerReferences) }}
 {{- if and .spec.replicas (eq (toString $owner.name) (include "etcd-dr.fullname" $)) }}
 {{- range .spec.template.spec.volumes }}
-{{- if and (eq .name "config") .configMap }}
-{{- $installed := lookup "v1" "ConfigMap" $.Release.Namespace .configMap.name }}
-{{- if $installed.immutable }}{{ $_ := set $copies .configMap.name $installed.data }}{{ end }}
+{{- $source := first (dig "projected" "sources" (list .) .) }}
+{{- if and (eq .name "config") $source.configMap }}
+{{- $installed := lookup "v1" "ConfigMap" $.Release.Namespace $source.configMap.name }}
+{{- if $installed.immutable }}{{ $_ := set $copies $source.configMap.name $installed.data }}{{ end }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -9,7 +9,7 @@ kind: PodMonitor
 metadata:
   name: {{ include "etcd-dr.fullname" $ }}
   namespace: {{ default $.Release.Namespace .namespace }}
-  labels: {{- include "etcd-dr.labelsWith" (list $ .labels) | nindent 4 }}
+  labels: {{- include "etcd-dr.monitoringLabels" (list $ .labels "podMonitor") | nindent 4 }}
 spec:
   namespaceSelector:
     matchNames: [{{ $.Release.Namespace }}]

@@ -6,7 +6,7 @@ kind: ServiceMonitor
 metadata:
   name: {{ include "etcd-dr.fullname" $ }}
   namespace: {{ default $.Release.Namespace .namespace }}
-  labels: {{- include "etcd-dr.labelsWith" (list $ .labels) | nindent 4 }}
+  labels: {{- include "etcd-dr.monitoringLabels" (list $ .labels "serviceMonitor") | nindent 4 }}
 spec:
   namespaceSelector:
     matchNames: [{{ $.Release.Namespace }}]

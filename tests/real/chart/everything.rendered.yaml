@@ -370,9 +370,12 @@ spec:
               value: /var/lib/etcd-dr/scratch
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
-              value: "3250d22b00757d91"
+              value: "97771410259dee7c"
             - name: ETCD_DR_PAGE__LISTEN
               value: "[::]:9380"
+            # `etcd-dr status` uses this name in the command that gives the operator its signing key.
+            - name: OPERATOR_SIGNING_SECRET
+              value: etcd-dr/etcd-dr-signing
             - name: HTTPS_PROXY
               value: http://proxy.example.com:3128
           ports:
@@ -421,7 +424,9 @@ spec:
               readOnly: true
       volumes:
         - name: config
-          configMap: {name: etcd-dr}
+          projected:
+            sources:
+              - configMap: {name: etcd-dr}
         - name: scratch
           emptyDir:
             sizeLimit: 8Gi

@@ -41,7 +41,8 @@ def test_cronjob_mounts_the_secret_that_talos_creates() -> None:
     secrets = {volume["name"]: volume["secret"]["secretName"] for volume in pod["volumes"] if "secret" in volume}
     mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
 
-    assert secrets == {"talos": account["metadata"]["name"]}
+    assert secrets == {"talos": account["metadata"]["name"], "signing": "etcd-dr-signing"}
+    assert f"--signing-key={mounts['signing']}/signing.key" in container["args"]
     assert mounts["talos"] == "/var/run/secrets/talos.dev"
     assert pod["automountServiceAccountToken"] is False
     assert container["securityContext"]["readOnlyRootFilesystem"] is True
