@@ -178,6 +178,7 @@ class StorePruner:
                 self._store.cancellable(term.cancellation),
                 catalog,
                 policy=self._store.policy,
+                is_operator=True,
                 changes=scope.target.change_log,
                 is_full=is_full,
                 other_pins=other_pins,

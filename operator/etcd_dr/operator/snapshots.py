@@ -53,6 +53,7 @@ from etcd_dr.ports.operator import LeadershipMode, Term
 from etcd_dr.wiring.platforms import platform_wiring
 from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, SnapshotHooks
 from etcd_dr.workflows.snapshots.drill import DrillOutcome
+from etcd_dr.workflows.snapshots.retention_settings import configured_retention
 from etcd_dr.workflows.snapshots.slots import BusySlot, ClaimedSlot, SlotArbiter
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 
@@ -336,6 +337,7 @@ class SnapshotRunner:
             endpoint=scope.target.snapshot.endpoint,
             labels={**scope.target.labels, **origin.labels},
             fencing=term.fencing,
+            retention=configured_retention(scope.target, by_operator_at=scope.now()),
             platform=platform_wiring(scope.target.platform).snapshot_api,
         )
         # The manifest must not confirm a change log that is still waiting for a store that has failed.

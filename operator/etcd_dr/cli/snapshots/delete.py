@@ -82,7 +82,7 @@ class SnapshotDeleteOptions:
     "--force",
     is_flag=True,
     help="Also allow deleting a pinned snapshot, the latest verified snapshot, or a snapshot that invalidates "
-    "part of the change log.",
+    "part of the change log. With --yes, also allow deleting a snapshot that the change log depends on.",
 )
 @dry_run_option
 @yes_option
@@ -129,8 +129,14 @@ def delete(invocation: Invocation, options: SnapshotDeleteOptions) -> None:
         if not options.force:
             check_deletable(archive, snapshot, catalog)
         _check_other_pins(other_pins, snapshot.id, force=options.force)
+        if lost_ranges and options.yes and not (options.force or options.dry_run):
+            raise UsageError(
+                f"the change log depends on this snapshot: {_describe_lost_ranges(lost_ranges, archive)}",
+                subject=str(snapshot.id),
+                next_step="To delete the snapshot anyway, add --force, or omit --yes and confirm the prompt.",
+            )
         if lost_ranges:
-            invocation.warn(describe_lost_ranges(lost_ranges, archive))
+            invocation.warn(_describe_lost_ranges(lost_ranges, archive))
         if snapshot is not catalog.newest_verified and snapshot.summary.id in snapshots_with_needed_files(
             catalog.snapshots, kept=catalog.snapshots
         ):
@@ -225,7 +231,7 @@ def from_store(archive: Archive) -> str:
     return f" from {archive.name}" if archive.name else ""
 
 
-def describe_lost_ranges(lost_ranges: Sequence[tuple[datetime, datetime]], archive: Archive) -> str:
+def _describe_lost_ranges(lost_ranges: Sequence[tuple[datetime, datetime]], archive: Archive) -> str:
     times = " and ".join(
         f"from {since:%Y-%m-%d %H:%M} until {until:%Y-%m-%d %H:%M} UTC" for since, until in lost_ranges
     )

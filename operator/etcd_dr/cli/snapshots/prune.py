@@ -20,7 +20,7 @@ from etcd_dr.cli.invocation import Invocation, confirm, pass_invocation
 from etcd_dr.cli.output import Cell, Page, hint_block, table
 from etcd_dr.cli.parameters import NON_NEGATIVE, Decorator, collect_options, dry_run_option, yes_option
 from etcd_dr.cli.process import cancel_on_signals
-from etcd_dr.cli.snapshots.delete import describe_lost_ranges, from_store
+from etcd_dr.cli.snapshots.delete import from_store
 from etcd_dr.cli.snapshots.stores import (
     failure_status,
     open_stores,
@@ -44,8 +44,7 @@ from etcd_dr.documents.retention import (
 )
 from etcd_dr.domain.clock_skew import format_table_age
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.retention.policy import RetentionDecision, RetentionPolicy
-from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.retention.policy import HELD_POLICY_HINT, RetentionDecision, RetentionPolicy
 from etcd_dr.domain.text import format_count, format_size
 from etcd_dr.errors import Failure, SnapshotDamaged, StoreError, UsageError
 from etcd_dr.workflows.archive import Archive
@@ -98,8 +97,8 @@ def prune(invocation: Invocation, options: SnapshotPruneOptions) -> int:
     """Delete snapshots according to the retention policy.
 
     Uses the policy in the configuration, unless you specify a policy with the --keep options. The latest verified
-    snapshot, any newer snapshots and pinned snapshots are always kept. Expired undo records, and incomplete uploads that
-    are older than `operator.upload_grace`, are also deleted.
+    snapshot, any newer snapshots, pinned snapshots and the snapshots that the change log needs are always kept. Expired
+    undo records, and incomplete uploads that are older than `operator.upload_grace`, are also deleted.
 
     If the cluster has copies, each store is pruned with its own policy. With the --keep options, only the main store or
     the store specified with --store is pruned. No snapshot is deleted unless the pins in all stores can be read.
@@ -116,11 +115,11 @@ def prune(invocation: Invocation, options: SnapshotPruneOptions) -> int:
         cancel_on_signals() as cancellation,
         open_stores(invocation, invocation.context(cancellation)) as access,
     ):
-        policy = _resolve_policy(access.target, keep_rules)
+        override = _parse_override(access.target, keep_rules) if keep_rules else None
         if access.target.copies or access.target.unselected_stores:
             with with_unselected_stores(access) as archive:
-                return _prune_stores(invocation, access, archive, options, override=policy if keep_rules else None)
-        run = _plan(invocation, access, policy, OtherStorePins(), pins_from=())
+                return _prune_stores(invocation, access, archive, options, override=override)
+        run = plan_prune(access.archive, access.target, override, OtherStorePins(), pins_from=())
         if not options.dry_run:
             _confirm(invocation, [run], yes=options.yes)
             run.execute()
@@ -158,9 +157,8 @@ def _prune_stores(
     for name, store in stores.items():
         if name not in failures:
             with continue_on_error(name):
-                policy = override or store.target.retention.policy
                 pins = OtherStorePins([other for other in archive.per_store if other.name != name], failures=failures)
-                runs[name] = _plan(invocation, store, policy, pins, pins_from=[combined])
+                runs[name] = plan_prune(store.archive, store.target, override, pins, pins_from=[combined])
     if not options.dry_run:
         _confirm(invocation, list(runs.values()), yes=options.yes)
         for name, run in runs.items():
@@ -181,10 +179,8 @@ def _prune_stores(
     return failure_status([failures[name] for name in stores if name in failures] + deletion_failures)
 
 
-def _resolve_policy(target: Target, keep_rules: dict[str, int | str]) -> RetentionPolicy:
+def _parse_override(target: Target, keep_rules: dict[str, int | str]) -> RetentionPolicy:
     configured = target.retention
-    if not keep_rules:
-        return configured.policy
     inherited = {"min_restore_points": configured.min_restore_points, "time_zone": configured.time_zone}
     try:
         section = RetentionSection.model_validate({**inherited, **keep_rules})
@@ -195,24 +191,9 @@ def _resolve_policy(target: Target, keep_rules: dict[str, int | str]) -> Retenti
     return section.policy
 
 
-def _plan(
-    invocation: Invocation,
-    access: ClusterAccess,
-    policy: RetentionPolicy,
-    other_pins: OtherStorePins,
-    *,
-    pins_from: Sequence[Catalog],
-) -> StorePrune:
-    run = plan_prune(access.archive, access.target, policy, other_pins, pins_from=pins_from)
-    if lost_ranges := run.find_lost_ranges():
-        invocation.warn(
-            f"{describe_lost_ranges(lost_ranges, access.archive)}. To keep the snapshots that the change log needs, "
-            "specify the operator's configuration with --config FILE"
-        )
-    return run
-
-
 def _confirm(invocation: Invocation, runs: Sequence[StorePrune], *, yes: bool) -> None:
+    for run in runs:
+        run.raise_if_key_is_missing()
     sentences = [_describe_plan(run) for run in runs if run.has_deletions]
     if sentences:
         confirm(invocation, ". ".join(sentences), cluster=runs[0].archive.cluster, yes=yes)
@@ -311,6 +292,8 @@ def _store_page(invocation: Invocation, run: StorePrune, remaining: Mapping[Snap
         yield f"undo record {undo.id} ({format_size(undo.size_bytes)}): remove: older than all remaining snapshots"
     for entry in outcome.plan.unreadable:
         yield f"{entry.name}: skipped: {entry.reason}"
+    if outcome.plan.held:
+        yield hint_block(HELD_POLICY_HINT, label="note: ")
     if run.failure is not None:
         yield f"failed to remove: {run.failure}"
         yield hint_block(invocation.hints.complete(run.failure.next_step), label="  next: ")

@@ -1,7 +1,8 @@
 """Retention rules for the change log and its base snapshots.
 
 The retention period (`keep`) is measured backward from the newest verified snapshot, not from the current time. This
-prevents data from expiring if backups stop or the local clock is wrong.
+prevents data from expiring if backups stop or a clock is wrong (see `snapshots/elapsed.py`). A configuration that does
+not enable recording may not be the recorder's, so it expires nothing until the entire log is older than the period.
 
 To preserve every restore point in that period, these snapshots are kept for each continuous span of the log:
 
@@ -28,17 +29,26 @@ from itertools import groupby
 
 from etcd_dr.domain.changes.change_log import ChangeLog, LogSpan, Segment, SegmentName
 from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.snapshots.elapsed import expiry_cutoff
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.timeline import build_timeline
 
 _ORPHAN_GRACE_PERIOD = timedelta(days=1)
+_ALWAYS = datetime.min.replace(tzinfo=UTC)
 
 
 @dataclass(frozen=True, slots=True)
 class RetainedLog:
     log: ChangeLog
     keep: timedelta
+    is_period_known: bool = True
+
+    def kept_since(self, snapshots: Sequence[Snapshot], newest: Snapshot) -> datetime:
+        since = expiry_cutoff(snapshots, newest, self.keep)
+        if self.is_period_known or all(span.until < since for span in self.log.spans):
+            return since
+        return _ALWAYS
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +72,7 @@ def bases_to_keep(
     newest = build_timeline(snapshots).latest
     if newest is None:
         return {}
-    since = newest.confirmed_at - retained.keep
+    since = retained.kept_since(snapshots, newest)
     needed = {
         snapshot.summary.id: "marks part of the change log as invalid"
         for snapshot in _mismatched_snapshots(retained, snapshots)
@@ -83,7 +93,12 @@ def bases_to_keep(
 
 
 def removable_segments(
-    segments: Iterable[Segment], snapshots: Sequence[Snapshot], *, keep: timedelta, uncertain_ids: Collection[str] = ()
+    segments: Iterable[Segment],
+    snapshots: Sequence[Snapshot],
+    *,
+    keep: timedelta,
+    is_period_known: bool = True,
+    uncertain_ids: Collection[str] = (),
 ) -> tuple[SegmentRemoval, ...]:
     """Return the change log segments that have expired or no longer have a base snapshot.
 
@@ -93,10 +108,13 @@ def removable_segments(
     newest = build_timeline(snapshots).latest
     if newest is None:
         return ()
-    since = newest.confirmed_at - keep
     listed = sorted(segments)
+    log = ChangeLog.of(listed)
+    since = RetainedLog(log, keep, is_period_known).kept_since(snapshots, newest)
+    if since == _ALWAYS:
+        return ()
     removals = []
-    for span in ChangeLog.of(listed).spans:
+    for span in log.spans:
         first = _first_base(span, span.bases(snapshots), since)
         end = span.last + 1
         until = span.until
@@ -111,7 +129,7 @@ def removable_segments(
         elif first is None or span.received_by(revision_of(first)) > since:
             if any(name == str(span.recording_id) or _is_within(name, span) for name in uncertain_ids):
                 continue
-            until = min(until, newest.confirmed_at - _ORPHAN_GRACE_PERIOD)
+            until = min(until, expiry_cutoff(snapshots, newest, _ORPHAN_GRACE_PERIOD))
             reason = "its base snapshot no longer exists"
         removable = tuple(
             segment

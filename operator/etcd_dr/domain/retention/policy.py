@@ -14,6 +14,7 @@ These snapshots are kept regardless of the policy:
 - Future-dated snapshots, and imported snapshots with an incorrect date. They do not count toward any limit.
 - The last snapshot of each earlier history, and the target of each recovery that did not finish (`histories.py`).
 - Snapshots that the change log depends on (`domain/changes/retention.py`).
+- Snapshots that the policy from before a restore keeps (`domain/snapshots/retention_record.py`).
 
 A policy can keep the last N snapshots, all snapshots up to a given age, and one snapshot per hour, day, ISO week, month
 or year in the policy's time zone. An empty policy keeps everything. The policy applies separately to each clone, and to
@@ -21,8 +22,8 @@ each side of an open break between histories or of an unconfirmed move.
 
 - Within a period, verified snapshots are preferred, then unverified, then damaged. Ties go to the newest snapshot. Only
   verified snapshots count toward the limit, so repeated failures never cause good snapshots to be deleted.
-- Ages are relative to the `confirmed_at` of the latest verified snapshot. The current time is used only to detect
-  future dates, so neither an outage nor one wrong clock reading causes deletions.
+- Ages are relative to the latest verified snapshot, and exclude jumps of the clock (`domain/snapshots/elapsed.py`). The
+  current time is used only to detect future dates, so neither an outage nor a wrong clock causes deletions.
 - If the store has no space for a new snapshot, the rules are applied as if that snapshot already existed. This removes
   at most one extra snapshot per count-based rule, even after retries.
 
@@ -42,7 +43,8 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta, tzinfo
 from enum import StrEnum
 from functools import partial
-from itertools import groupby, islice
+from itertools import groupby, islice, pairwise
+from zoneinfo import ZoneInfo
 
 from etcd_dr.domain.changes.change_log import is_usable_base
 from etcd_dr.domain.changes.retention import RetainedLog, bases_to_keep
@@ -50,9 +52,11 @@ from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.retention.histories import needed_for_inference, protected_by_history
 from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry
+from etcd_dr.domain.snapshots.elapsed import clock_offsets, expiry_cutoff, longest_counted_interval
 from etcd_dr.domain.snapshots.file_sources import snapshots_with_needed_files
 from etcd_dr.domain.snapshots.ordering import find_misdated
 from etcd_dr.domain.snapshots.recovery_facts import HISTORY_PROTECTION
+from etcd_dr.domain.snapshots.retention_record import RetentionSettings
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.domain.snapshots.version_changes import last_before_version_changes
@@ -66,7 +70,14 @@ The snapshot's age is measured relative to the newest verified snapshot.
 UPGRADE_PROTECTION = timedelta(days=30)
 SAFETY_SNAPSHOT_PROTECTION = timedelta(days=30)
 _DAY = timedelta(days=1)
+_MAX_PERIOD = timedelta(days=366)
+HELD_POLICY_HINT = (
+    "A restore brought back older retention settings, so the settings from before the restore still apply too. To end "
+    "this, apply the newer settings again, or change any `retention` setting."
+)
+_SECOND = timedelta(seconds=1)
 _HORIZON_DAYS = 3700
+_COUNTS = ("keep_last", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly", "keep_yearly", "min_restore_points")
 
 
 class RetentionReasonCode(StrEnum):
@@ -86,6 +97,7 @@ class RetentionReasonCode(StrEnum):
     FUTURE = "safety.future"
     MISDATED = "safety.misdated"
     HISTORY_BREAK = "safety.new_beginning"
+    HELD_POLICY = "safety.policy_before_restore"
     LAST = "keep.last"
     HOURLY = "keep.hourly"
     DAILY = "keep.daily"
@@ -119,7 +131,8 @@ _EXPIRED_CLONE = RetentionReason(
     RetentionReasonCode.BEYOND, f"from a clone that has saved nothing for {HISTORY_PROTECTION.days} days"
 )
 _Rule = Callable[[Snapshot], RetentionReason | None]
-_BucketOf = Callable[[Snapshot], str]
+_BucketOf = Callable[[Snapshot, timedelta], str]
+"""Returns the period of a snapshot whose time is shifted by the given amount."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,6 +148,32 @@ class RetentionPolicy:
     keep_within: timedelta | None = None
     min_restore_points: int = 1
     time_zone: tzinfo = UTC
+    held: tuple[RetentionPolicy, ...] = ()
+    """The policies that a restore has replaced with this one. Their snapshots are kept too."""
+
+    @classmethod
+    def of(cls, settings: RetentionSettings) -> RetentionPolicy:
+        try:
+            time_zone: tzinfo = ZoneInfo(settings.time_zone)
+        except (KeyError, ValueError, OSError):
+            time_zone = UTC
+        return cls(
+            **{name: getattr(settings, name) for name in _COUNTS},
+            keep_within=timedelta(seconds=settings.keep_within_seconds) or None,
+            time_zone=time_zone,
+        )
+
+    def settings(self, log_period: timedelta | None = None) -> RetentionSettings:
+        return RetentionSettings(
+            **{name: getattr(self, name) for name in _COUNTS},
+            keep_within_seconds=self.keep_within // _SECOND if self.keep_within else 0,
+            time_zone=str(self.time_zone),
+            change_log_seconds=log_period // _SECOND if log_period else 0,
+        )
+
+    @property
+    def keeps_everything(self) -> bool:
+        return self.is_empty or any(policy.is_empty for policy in self.held)
 
     @property
     def is_empty(self) -> bool:
@@ -182,6 +221,11 @@ class RetentionPlan:
         )
 
     @property
+    def held(self) -> tuple[RetentionDecision, ...]:
+        """The snapshots that are kept only because of the policy from before a restore."""
+        return tuple(d for d in self.kept if all(r.code is RetentionReasonCode.HELD_POLICY for r in d.reasons))
+
+    @property
     def freed_bytes(self) -> int:
         return sum(decision.snapshot.stored_bytes for decision in self.removed)
 
@@ -216,12 +260,12 @@ def decide_retention(
     """
     decide = partial(_decide_timeline, policy=policy, now=now, changes=changes)
     decisions = decide(catalog, reserve_for_next=reserve_for_next)
-    newest_at = _newest_verified_at(catalog, now)
+    newest_at = _history_time(catalog.snapshots, now)
     for clone in dict.fromkeys(map(catalog.clone_of, catalog.elsewhere)):
         other = catalog.of_clone(clone)
         if catalog.clone is not None:
             decisions += [_decision(snapshot, [_OTHER_MACHINES]) for snapshot in other.snapshots]
-        elif not policy.is_empty and all(newest_at - s.taken_at > HISTORY_PROTECTION for s in other.snapshots):
+        elif not policy.keeps_everything and all(newest_at - s.taken_at > HISTORY_PROTECTION for s in other.snapshots):
             exemptions = partial(_exemptions, cluster=catalog.cluster, now=now)
             decisions += [_decision(snapshot, [*exemptions(snapshot), _EXPIRED_CLONE]) for snapshot in other.snapshots]
         else:
@@ -231,11 +275,12 @@ def decide_retention(
 
     if catalog.unsigned:
         unsigned_ids = {snapshot.summary.id for snapshot in catalog.unsigned}
-        combined = decide_retention(catalog.with_trusted(unsigned_ids), policy, now=now).decisions
+        combined = decide_retention(catalog.with_trusted(unsigned_ids), policy, now=now, changes=changes).decisions
         by_policy = {d.id: d for d in _decide_group(catalog.all_snapshots, policy, cluster=catalog.cluster, now=now)}
         newest = catalog.newest_verified
+        cutoff = expiry_cutoff(catalog.snapshots, newest, MAX_UNSIGNED_PROTECTION) if newest is not None else None
         decisions += [
-            _expire_unsigned_protection(decision, by_policy[decision.id], newest)
+            _expire_unsigned_protection(decision, by_policy[decision.id], cutoff)
             for decision in combined
             if decision.snapshot.summary.id in unsigned_ids
         ]
@@ -272,14 +317,16 @@ def _decide_timeline(
         for decision in decisions
     ]
     return _with_history_reasons(
-        decisions, dict(protected_by_history(catalog, newest_at=_newest_verified_at(catalog, now)))
+        decisions, dict(protected_by_history(catalog, newest_at=_history_time(catalog.snapshots, now)))
     )
 
 
-def _newest_verified_at(catalog: Catalog, now: datetime) -> datetime:
-    verified = (snapshot for snapshot in reversed(catalog.snapshots) if snapshot.is_verified)
-    times = (snapshot.confirmed_at for snapshot in verified if not is_in_future(snapshot.taken_at, now=now))
-    return next(times, datetime.min.replace(tzinfo=UTC))
+def _history_time(snapshots: Sequence[Snapshot], now: datetime) -> datetime:
+    """Return the time of the newest verified snapshot, minus the recent time that does not count toward expiry."""
+    for snapshot in reversed(snapshots):
+        if snapshot.is_verified and not is_in_future(snapshot.taken_at, now=now):
+            return expiry_cutoff(snapshots, snapshot, HISTORY_PROTECTION) + HISTORY_PROTECTION
+    return datetime.min.replace(tzinfo=UTC)
 
 
 def _with_history_reasons(
@@ -323,14 +370,38 @@ def _decide_group(
         if all(reason.code is RetentionReasonCode.PINNED for reason in exemptions):
             eligible.append(snapshot)
     newest = next((snapshot for snapshot in eligible if snapshot.is_verified), None)
-    simulated = (_simulate_snapshot(newest, now, previous_at=now),) if reserve_for_next and newest is not None else ()
+    simulated: tuple[Snapshot, ...] = ()
+    if reserve_for_next and newest is not None:
+        next_at = min(now, newest.taken_at + longest_counted_interval(eligible[::-1]))  # The clock may have jumped.
+        simulated = (_simulate_snapshot(newest, next_at, previous_at=next_at),)
     rules = [*_safety_rules(eligible, policy), *_policy_rules(eligible, policy, simulated=simulated)]
     if changes is not None and changes.log.spans:
         rules.append(_change_log_rule(changes, eligible, policy))
     for snapshot in eligible:
-        reasons[snapshot.summary.id] += [reason for rule in rules if (reason := rule(snapshot))]
+        reasons[snapshot.summary.id] += dict.fromkeys(reason for rule in rules if (reason := rule(snapshot)))
     decisions = [_decision(snapshot, reasons[snapshot.summary.id]) for snapshot in reversed(snapshots)]
+    for held in policy.held:
+        decisions = _with_held_policy(decisions, eligible, held, simulated=simulated)
     return _with_reprovision_files(decisions, eligible[::-1])
+
+
+def _with_held_policy(
+    decisions: Sequence[RetentionDecision],
+    eligible: Sequence[Snapshot],
+    held: RetentionPolicy,
+    *,
+    simulated: tuple[Snapshot, ...],
+) -> list[RetentionDecision]:
+    rules = [*_safety_rules(eligible, held), *_policy_rules(eligible, held, simulated=simulated)]
+
+    def reason_to_keep(snapshot: Snapshot) -> RetentionReason | None:
+        decision = _decision(snapshot, [reason for rule in rules if (reason := rule(snapshot))])
+        if not decision.is_kept:
+            return None
+        detail = "there was no policy" if held.is_empty else decision.reasons[0].detail
+        return RetentionReason(RetentionReasonCode.HELD_POLICY, f"kept by the settings before the restore: {detail}")
+
+    return [d if d.is_kept else _with_reason(d, reason_to_keep(d.snapshot)) for d in decisions]
 
 
 def _with_reprovision_files(
@@ -354,14 +425,10 @@ def _decision(snapshot: Snapshot, reasons: Sequence[RetentionReason]) -> Retenti
 
 
 def _expire_unsigned_protection(
-    decision: RetentionDecision, by_policy: RetentionDecision, newest: Snapshot | None
+    decision: RetentionDecision, by_policy: RetentionDecision, cutoff: datetime | None
 ) -> RetentionDecision:
     """`by_policy` is the decision without regard to histories, which an unsigned manifest could invent."""
-    if (
-        not decision.is_kept
-        or newest is None
-        or newest.confirmed_at - decision.snapshot.taken_at <= MAX_UNSIGNED_PROTECTION
-    ):
+    if not decision.is_kept or cutoff is None or decision.snapshot.taken_at >= cutoff:
         return decision
     reasons = [reason for reason in by_policy.reasons if reason.code not in _SELF_REPORTED_CODES]
     expired = RetentionReason(
@@ -419,11 +486,10 @@ def _safety_rules(eligible: Sequence[Snapshot], policy: RetentionPolicy) -> Iter
             RetentionReasonCode.NEWER_THAN_VERIFIED, f"newer than the newest verified snapshot, {newest.summary.id}"
         )
 
+    safety_cutoff = expiry_cutoff(eligible[::-1], newest, SAFETY_SNAPSHOT_PROTECTION)
+
     def safety_snapshot(snapshot: Snapshot) -> RetentionReason | None:
-        if (
-            not snapshot.summary.is_safety_snapshot
-            or newest.confirmed_at - snapshot.taken_at > SAFETY_SNAPSHOT_PROTECTION
-        ):
+        if not snapshot.summary.is_safety_snapshot or snapshot.taken_at < safety_cutoff:
             return None
         detail = f"safety snapshot of a rollback, kept for {SAFETY_SNAPSHOT_PROTECTION.days} days"
         return RetentionReason(RetentionReasonCode.ROLLBACK, detail)
@@ -432,6 +498,7 @@ def _safety_rules(eligible: Sequence[Snapshot], policy: RetentionPolicy) -> Iter
 
 
 def _upgrade_rule(verified: Sequence[Snapshot]) -> _Rule:
+    cutoff = expiry_cutoff(verified[::-1], verified[0], UPGRADE_PROTECTION)
     reasons = {
         snapshot.summary.id: RetentionReason(
             RetentionReasonCode.BEFORE_UPGRADE,
@@ -439,7 +506,7 @@ def _upgrade_rule(verified: Sequence[Snapshot]) -> _Rule:
             f"kept until {snapshot.taken_at + UPGRADE_PROTECTION:%Y-%m-%d}",
         )
         for snapshot in last_before_version_changes(reversed(verified))
-        if verified[0].confirmed_at - snapshot.taken_at <= UPGRADE_PROTECTION
+        if snapshot.taken_at >= cutoff
     }
     return lambda snapshot: reasons.get(snapshot.summary.id)
 
@@ -508,19 +575,24 @@ def _policy_rules(
         )
         return
     by_time = sorted(eligible, key=lambda snapshot: snapshot.taken_at, reverse=True)
+    offsets = clock_offsets([*simulated, *eligible][::-1])
+    was_set_back = any(offsets[newer.summary.id] < offsets[older.summary.id] for newer, older in pairwise(eligible))
     for counted in _counted_rules(policy):
-        if counted.count:
-            yield counted.bind([*simulated, *(eligible if counted.code is RetentionReasonCode.LAST else by_time)])
+        is_calendar = counted.code is not RetentionReasonCode.LAST
+        if counted.count and is_calendar:
+            yield counted.bind([*simulated, *by_time], offsets)
+        if counted.count and (was_set_back or not is_calendar):  # A slow clock makes recent snapshots look old.
+            yield counted.bind([*simulated, *eligible], offsets)
     if policy.keep_within is not None:
         yield _keep_within_rule([*simulated, *eligible], policy.keep_within)
 
 
 def _counted_rules(policy: RetentionPolicy) -> tuple[_CountedRule, ...]:
     def local(pattern: str) -> _BucketOf:
-        return lambda snapshot: snapshot.taken_at.astimezone(policy.time_zone).strftime(pattern)
+        return lambda snapshot, shift: (snapshot.taken_at + shift).astimezone(policy.time_zone).strftime(pattern)
 
     return (
-        _CountedRule(RetentionReasonCode.LAST, policy.keep_last, lambda snapshot: snapshot.summary.id),
+        _CountedRule(RetentionReasonCode.LAST, policy.keep_last, lambda snapshot, _: snapshot.summary.id),
         *(_CountedRule(code, count, local(pattern)) for code, count, pattern in _period_limits(policy)),
     )
 
@@ -541,14 +613,15 @@ def _period_limits(policy: RetentionPolicy) -> tuple[tuple[RetentionReasonCode, 
 class _CountedRule:
     """A retention rule that keeps one snapshot per period, preferring verified snapshots.
 
-    The rule starts with the most recent period and stops after it has kept `count` verified snapshots.
+    The rule starts with the most recent period and stops after it has kept `count` verified snapshots. A period
+    does not count if it may exist only because the clock jumped.
     """
 
     code: RetentionReasonCode
     count: int
     bucket_of: _BucketOf
 
-    def bind(self, eligible: Sequence[Snapshot]) -> _Rule:
+    def bind(self, eligible: Sequence[Snapshot], offsets: Mapping[str, timedelta]) -> _Rule:
         """Apply this rule to `eligible`, and return a function that maps a snapshot to its result.
 
         `eligible` must be ordered newest first.
@@ -556,17 +629,28 @@ class _CountedRule:
         kept: dict[str, RetentionReason] = {}
         representatives: dict[str, str] = {}
         counted = 0
-        for bucket, group in groupby(eligible, key=self.bucket_of):
-            if counted == self.count:
-                break
+        newer: Snapshot | None = None
+        for bucket, group in groupby(eligible, key=lambda snapshot: self.bucket_of(snapshot, timedelta(0))):
             members = list(group)
             best = min(members, key=_preference)
+            if newer is not None and newer.is_verified and self._may_share_period(newer, members[0], offsets):
+                counted -= 1
+            if counted == self.count:
+                break
+            newer = best
             counted += best.is_verified
             kept[best.summary.id] = self._keep_reason(best, bucket, counted)
             representatives |= {snapshot.summary.id: best.summary.id for snapshot in members}
         return lambda snapshot: (
             kept.get(snapshot.summary.id) or self._removal_reason(representatives.get(snapshot.summary.id))
         )
+
+    def _may_share_period(self, newer: Snapshot, older: Snapshot, offsets: Mapping[str, timedelta]) -> bool:
+        """Return whether both snapshots are in the same period without the jumps between them."""
+        jump = offsets[newer.summary.id] - offsets[older.summary.id]
+        if not jump or abs(jump) > abs(newer.taken_at - older.taken_at) + _MAX_PERIOD:
+            return False
+        return self.bucket_of(newer, -jump) == self.bucket_of(older, timedelta(0))
 
     @property
     def _name(self) -> str:
@@ -591,10 +675,11 @@ class _CountedRule:
 
 
 def _keep_within_rule(eligible: Sequence[Snapshot], length: timedelta) -> _Rule:
-    newest = next((snapshot.confirmed_at for snapshot in eligible if snapshot.is_verified), None)
+    newest = next((snapshot for snapshot in eligible if snapshot.is_verified), None)
+    cutoff = expiry_cutoff(eligible[::-1], newest, length) if newest is not None else None
 
     def rule(snapshot: Snapshot) -> RetentionReason:
-        if newest is None or snapshot.taken_at >= newest - length:
+        if cutoff is None or snapshot.taken_at >= cutoff:
             return RetentionReason(
                 RetentionReasonCode.WITHIN, f"within {format_duration(length)} of the newest verified snapshot"
             )

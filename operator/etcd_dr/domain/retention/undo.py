@@ -23,6 +23,7 @@ from etcd_dr.domain.keys.undo import UndoRecord
 from etcd_dr.domain.keys.undo_jobs import RESUME_PERIOD
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.elapsed import expiry_cutoff
 
 MIN_UNDO_RETENTION = timedelta(days=7)
 """The time to notice a wrong restore, even if the policy keeps only a few hours of snapshots."""
@@ -33,15 +34,15 @@ def latest_undo_cutoff(catalog: Catalog, pruned_ids: Collection[SnapshotId], *, 
 
     `pruned_ids` are the snapshots in `catalog` that count as deleted.
     """
-    verified_times = [
-        snapshot.confirmed_at
+    verified = [
+        snapshot
         for snapshot in catalog.snapshots
         if snapshot.is_verified and not is_in_future(snapshot.taken_at, now=now)
     ]
-    if not verified_times:
+    if not verified:
         return None
     remaining_times = [snapshot.taken_at for snapshot in catalog.all_snapshots if snapshot.id not in pruned_ids]
-    return min([max(verified_times) - MIN_UNDO_RETENTION, *remaining_times])
+    return min([expiry_cutoff(catalog.snapshots, verified[-1], MIN_UNDO_RETENTION), *remaining_times])
 
 
 def expired_jobs(

@@ -15,6 +15,8 @@ from pydantic import AfterValidator, AwareDatetime, Field
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.records import StoredRecord
 
+_MAX_SECONDS = 10**12
+
 
 def validate_year(time: datetime) -> datetime:
     """Reject extreme years, which could overflow in date arithmetic or time zone conversions."""
@@ -74,6 +76,8 @@ class Fork(StoredRecord):
     """The end of the preceding history's change log, if that log has writes that this history lacks."""
     shared_revision: int | None = Field(default=None, exclude_if=lambda value: value is None)
     """The revision of the newest earlier snapshot whose data this history is known to have, if it lacks later data."""
+    rival: StoredSnapshotId | None = Field(default=None, exclude_if=lambda value: value is None)
+    """The history that a recovery had started on other machines, although this cluster kept running."""
 
 
 class Ancestry(StoredRecord):
@@ -88,8 +92,13 @@ class Ancestry(StoredRecord):
     fork: Fork | None = None
     accepted_by: StoredSnapshotId | None = None
     """The ID of the history's newest snapshot with `is_confirmed`."""
+    chosen_by: StoredSnapshotId | None = Field(default=None, exclude_if=lambda value: value is None)
+    """The newest snapshot with which the user preferred these machines to a rival. Later histories inherit it."""
     clone: StoredSnapshotId | None = None
     """The ID of the clone's first snapshot, or None if the snapshot is from the cluster itself."""
     backed_up_seconds: int | None = Field(default=None, exclude_if=lambda value: value is None)
     """How long a history that needs acceptance had been backed up when `parent` was taken. Each interval between two
     snapshots counts as at most seven days."""
+    uncounted_seconds: int = Field(default=0, ge=-_MAX_SECONDS, le=_MAX_SECONDS, exclude_if=lambda value: not value)
+    """The sum of the intervals between this snapshot's ancestors that were negative or unusually long. They may be
+    jumps of the clock, so they do not count toward the age of a backup."""

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from etcd_dr.domain.changes.change_log import MAX_HEADER_BYTES, MAX_PAYLOAD_BYTES, ChangeLog, Segment
-from etcd_dr.domain.changes.retention import RetainedLog, redundant_segments, removable_segments
+from etcd_dr.domain.changes.change_log import MAX_HEADER_BYTES, MAX_PAYLOAD_BYTES, Segment
+from etcd_dr.domain.changes.retention import redundant_segments, removable_segments
 from etcd_dr.domain.retention.policy import decide_retention
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.errors import ManifestVersionUnknown, ObjectExists, ObjectMissing
@@ -32,6 +32,7 @@ from etcd_dr.workflows.copies.objects import (
 from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome
 from etcd_dr.workflows.copies.ownership import read_sources, usable_sources
 from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.retention_settings import rules_in_effect
 
 
 def copy_changes(
@@ -111,11 +112,16 @@ def _wanted_segments(
 
     changes = destination.changes
     if older and changes is not None:
-        retained_log = RetainedLog(ChangeLog.of(combined), changes.retention) if changes.enabled else None
+        rules = rules_in_effect(catalog, destination.archive.name, destination.policy, changes, is_early=True)
         now = destination.archive.context.clock.now()
-        bases = decide_retention(catalog, destination.policy, now=now, changes=retained_log).kept_bases
-        uncertain_ids = uncertain_snapshot_names(catalog)
-        for removal in removable_segments(combined, bases, keep=changes.retention, uncertain_ids=uncertain_ids):
+        bases = decide_retention(catalog, rules.policy, now=now, changes=rules.retained_log(combined)).kept_bases
+        for removal in removable_segments(
+            combined,
+            bases,
+            keep=rules.log_period,
+            is_period_known=rules.is_recording,
+            uncertain_ids=uncertain_snapshot_names(catalog),
+        ):
             older -= set(removal.segments)
     return [*sorted(recent), *sorted(older)]
 

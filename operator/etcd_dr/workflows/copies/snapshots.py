@@ -18,8 +18,6 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from etcd_dr.domain.changes.change_log import ChangeLog
-from etcd_dr.domain.changes.retention import RetainedLog
 from etcd_dr.domain.retention.policy import decide_retention
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.ordering import oldest_first
@@ -44,6 +42,7 @@ from etcd_dr.workflows.copies.ownership import check_same_data, copy_marker, rea
 from etcd_dr.workflows.copies.repair import best_first, needs_repair, repair_folder
 from etcd_dr.workflows.snapshots.index import can_write_trusted_records
 from etcd_dr.workflows.snapshots.removal import list_removal_records
+from etcd_dr.workflows.snapshots.retention_settings import rules_in_effect
 
 
 def copy_snapshots(
@@ -195,7 +194,7 @@ class _SnapshotCopyRun:
         if not can_sign and any(snapshot.summary.previous for snapshot in candidates):
             return {}  # Without a signed removal record, a skipped snapshot would be reported as vanished.
         try:
-            retained_log = self._retained_log()
+            segments = {segment for store in (self._current, *self._sources) for segment in list_changes(store.archive)}
         except StoreError:
             return {}  # The change log may depend on any of the candidates.
 
@@ -209,16 +208,11 @@ class _SnapshotCopyRun:
                 r for store in (self._current, *self._sources) for r in store.catalog.recoveries
             ),
         ).of_clone(None)
-        plan = decide_retention(catalog, self._destination.policy, now=now, changes=retained_log)
+        destination = self._destination
+        rules = rules_in_effect(catalog, self._archive.name, destination.policy, destination.changes, is_early=True)
+        plan = decide_retention(catalog, rules.policy, now=now, changes=rules.retained_log(segments))
         removed_ids = {decision.snapshot.summary.id for decision in plan.removed}
         return {snapshot.summary.id: snapshot for snapshot in candidates if snapshot.summary.id in removed_ids}
-
-    def _retained_log(self) -> RetainedLog | None:
-        changes = self._destination.changes
-        if changes is None or not changes.enabled:
-            return None
-        segments = {segment for store in (self._current, *self._sources) for segment in list_changes(store.archive)}
-        return RetainedLog(ChangeLog.of(segments), changes.retention)
 
     def _update_records(self, present: HeldSnapshot, offers: Sequence[HeldSnapshot]) -> None:
         if missing_results(present, offers) or has_newer_pin(present, offers) or lacks_attestation(present, offers):

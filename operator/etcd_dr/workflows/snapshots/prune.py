@@ -4,18 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime
 
-from etcd_dr.config.cluster import ChangeLogSection
 from etcd_dr.config.target import Target
-from etcd_dr.domain.changes.retention import windows_lost_without
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.operator.copies import with_known_pins
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.errors import StoreError
+from etcd_dr.errors import StoreError, UsageError
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.index import rebuild_index
 from etcd_dr.workflows.snapshots.other_pins import OtherStorePins
@@ -30,24 +26,25 @@ class StorePrune:
     archive: Archive
     target: Target
     catalog: Catalog
-    policy: RetentionPolicy
+    override: RetentionPolicy | None
     other_pins: OtherStorePins
     outcome: RetentionOutcome
     swept: SweepOutcome
 
     def execute(self) -> None:
-        changes = _change_log_settings(self.target)
-        self.outcome = apply_retention(
-            self.archive, self.catalog, policy=self.policy, changes=changes, other_pins=self.other_pins
-        )
+        self.outcome = _apply(self.archive, self.target, self.catalog, self.override, self.other_pins, dry_run=False)
         self.swept = sweep_uploads(self.archive, grace=self.target.upload_grace, dry_run=False)
 
-    def find_lost_ranges(self) -> Sequence[tuple[datetime, datetime]]:
-        """Return the periods that lose point-in-time recovery because the configuration disables the change log."""
-        if self.target.change_log.enabled or not self.outcome.removed:
-            return ()
-        removed_ids = {decision.id for decision in self.outcome.removed}
-        return windows_lost_without(read_change_log(self.archive), self.catalog.snapshots, removed_ids)
+    def raise_if_key_is_missing(self) -> None:
+        """Without the key, a forged snapshot could displace genuine ones, and each deletion would raise an alarm."""
+        newest = self.catalog.newest_verified
+        is_signed = newest is not None and bool(newest.summary.previous)
+        if is_signed and self.outcome.removed and not self.archive.store.signatures.public_key:
+            raise UsageError(
+                "cannot prune signed snapshots without a signing key, because they would be reported as missing",
+                subject=self.archive.store.url(self.archive.layout.root),
+                next_step="Nothing was deleted. Specify your key with --identity FILE or --signing-key FILE.",
+            )
 
     @property
     def has_deletions(self) -> bool:
@@ -65,23 +62,40 @@ class StorePrune:
 def plan_prune(
     archive: Archive,
     target: Target,
-    policy: RetentionPolicy,
+    override: RetentionPolicy | None,
     other_pins: OtherStorePins,
     *,
     pins_from: Sequence[Catalog],
 ) -> StorePrune:
-    """Plan the deletions in one store. The pins in the catalogs of `pins_from` also apply to this store."""
+    """Plan the deletions in one store, with its configured policy or with `override`.
+
+    The pins in the catalogs of `pins_from` also apply to this store.
+    """
     rebuild_index(archive)
     catalog = with_known_pins(read_catalog(archive), pins_from)
-    changes = _change_log_settings(target)
-    planned = apply_retention(archive, catalog, policy=policy, changes=changes, other_pins=other_pins, dry_run=True)
+    planned = _apply(archive, target, catalog, override, other_pins, dry_run=True)
     leftovers = sweep_uploads(archive, grace=target.upload_grace, dry_run=True)
-    return StorePrune(archive, target, catalog, policy, other_pins, planned, leftovers)
+    return StorePrune(archive, target, catalog, override, other_pins, planned, leftovers)
 
 
-def _change_log_settings(target: Target) -> ChangeLogSection | None:
-    """Return None if this configuration disables recording, because the log's retention period is then unknown."""
-    return target.change_log if target.change_log.enabled else None
+def _apply(
+    archive: Archive,
+    target: Target,
+    catalog: Catalog,
+    override: RetentionPolicy | None,
+    other_pins: OtherStorePins,
+    *,
+    dry_run: bool,
+) -> RetentionOutcome:
+    return apply_retention(
+        archive,
+        catalog,
+        policy=target.retention.policy,
+        override=override,
+        changes=target.change_log,
+        other_pins=other_pins,
+        dry_run=dry_run,
+    )
 
 
 def remaining_copies(combined: Catalog, runs: Mapping[str, StorePrune]) -> dict[SnapshotId, list[str]]:

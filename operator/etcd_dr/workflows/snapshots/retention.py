@@ -16,10 +16,10 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from etcd_dr.config.cluster import ChangeLogSection
-from etcd_dr.domain.changes.change_log import ChangeLog
-from etcd_dr.domain.changes.retention import RetainedLog, SegmentRemoval, removable_segments
+from etcd_dr.domain.changes.retention import SegmentRemoval, removable_segments
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.retention.policy import (
+    HELD_POLICY_HINT,
     RetentionDecision,
     RetentionPlan,
     RetentionPolicy,
@@ -38,6 +38,7 @@ from etcd_dr.workflows.changes.read import list_changes
 from etcd_dr.workflows.snapshots.other_pins import OtherStorePins
 from etcd_dr.workflows.snapshots.pin_records import is_pinned
 from etcd_dr.workflows.snapshots.removal import DeletionLock, PinnedDuringDeletion, build_removal_record, delete_objects
+from etcd_dr.workflows.snapshots.retention_settings import rules_in_effect
 from etcd_dr.workflows.snapshots.undo_retention import prune_undo_records
 from etcd_dr.workflows.undo_folders import UndoFolder
 
@@ -79,6 +80,8 @@ def apply_retention(
     catalog: Catalog,
     *,
     policy: RetentionPolicy,
+    override: RetentionPolicy | None = None,
+    is_operator: bool = False,
     dry_run: bool = False,
     changes: ChangeLogSection | None = None,
     is_full: bool = False,
@@ -90,8 +93,8 @@ def apply_retention(
     newest snapshot, snapshots due to expire after the next backup are deleted early. As few as possible are deleted,
     because that backup may still fail.
 
-    `changes` contains the change log's retention settings. While recording is enabled, the snapshots that the log
-    depends on are retained. If `changes` is None, the log is ignored.
+    `policy` and `changes` are the configured settings, to which the store's records can add (see `rules_in_effect`).
+    `override` replaces the resulting policy. The snapshots that the stored change log depends on are always retained.
 
     `other_pins` is required if the cluster has other stores. If their pins cannot be read, snapshots are skipped.
 
@@ -101,31 +104,38 @@ def apply_retention(
     archive.require_single_store()
     if catalog.stores:
         raise AssertionError("retention requires the catalog of a single store")
-    listed = list_changes(archive) if changes is not None and catalog.clone is None else []
-    retained_log = (
-        RetainedLog(ChangeLog.of(listed), changes.retention) if changes is not None and changes.enabled else None
-    )
+    rules = rules_in_effect(catalog, archive.name, policy, changes, is_early=is_operator)
+    policy = override or rules.policy
+    prunes = is_operator or rules.is_recording or not policy.is_empty
+    listed = list_changes(archive) if prunes and catalog.clone is None else []
+    retained_log = rules.retained_log(listed)
     decide = partial(decide_retention, catalog, policy, now=archive.context.clock.now(), changes=retained_log)
     plan = decide()
     newest = catalog.newest_verified
     if is_full and newest is not None and plan.freed_bytes < newest.stored_bytes:
         plan = decide(reserve_for_next=True).limited_to(2 * newest.stored_bytes)
     segments: tuple[SegmentRemoval, ...] = ()
-    if changes is not None and listed:
+    if listed:
         segments = removable_segments(
-            listed, plan.kept_bases, keep=changes.retention, uncertain_ids=uncertain_snapshot_names(catalog)
+            listed,
+            plan.kept_bases,
+            keep=rules.log_period,
+            is_period_known=rules.is_recording,
+            uncertain_ids=uncertain_snapshot_names(catalog),
         )
     other_pins = other_pins or OtherStorePins()
     if dry_run:
         preview = replace(_preview_removals(plan, other_pins), changes=segments)
         return _prune_undo_records(archive, catalog, policy, preview)
 
+    if plan.held:
+        archive.emit("retention.held", level="warning", snapshots=len(plan.held), reason=HELD_POLICY_HINT)
     if plan.removed or segments:
         _check_for_losses(archive, catalog, plan)
     outcome = RetentionOutcome(plan, (), (), 0, dry_run)
     if plan.removed:
         outcome = _remove_snapshots(archive, plan, other_pins)
-    if listed:
+    if segments or (listed and rules.is_recording):
         pruned = prune_changes(archive, segments, listed)
         outcome = replace(
             outcome, changes=pruned.removed, failure=outcome.failure or _failure_to_report(pruned, policy)
@@ -136,7 +146,7 @@ def apply_retention(
 def _prune_undo_records(
     archive: Archive, catalog: Catalog, policy: RetentionPolicy, outcome: RetentionOutcome
 ) -> RetentionOutcome:
-    if policy.is_empty:
+    if policy.keeps_everything:
         return outcome
     pruned_ids = {decision.id for decision in outcome.removed}
     pruned = prune_undo_records(archive, catalog, pruned_ids, dry_run=True)
@@ -292,6 +302,8 @@ def add_free_space_hint(
         )
     elif outcome.failure is not None:
         advice = hint(f"Pruning failed: {outcome.failure.message}.", outcome.failure.next_step)
+    elif outcome.plan.held:
+        advice = HELD_POLICY_HINT
     elif outcome.removed:
         advice = (
             f"The retention policy removed {format_count(len(outcome.removed), 'snapshot')}, but this did not free "

@@ -2,18 +2,21 @@
 
 Only folders that belong to this cluster and have valid names are considered. A folder is deleted only if it is
 older than the grace period, because an upload in progress looks the same as an interrupted upload. Just before a folder
-is deleted, it is checked again to confirm that it has no manifest.
+is deleted, it is checked again to confirm that it has no manifest. The age must also hold by the store's own clock,
+because the local clock may be fast.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
+from etcd_dr.domain.clock_skew import MAX_CLOCK_SKEW
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.text import format_duration
-from etcd_dr.errors import ObjectLocked, StoreError, StoreUnreachable
+from etcd_dr.errors import ObjectLocked, StoreError, StoreFull, StoreUnreachable
 from etcd_dr.ports.object_store import UnfinishedUpload
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.folders import list_uncommitted, parse_folder_name
@@ -56,7 +59,10 @@ def sweep_uploads(archive: Archive, *, grace: timedelta, dry_run: bool = False) 
     retained: list[Leftover] = []
     locked: list[Leftover] = []
     failure: StoreError | None = None
-    for leftover in [*_find_unfinished_uploads(archive, now, grace), *_find_uncommitted_folders(archive, now, grace)]:
+    leftovers = _find_leftovers(archive, now, grace)
+    if not dry_run and any(leftover.is_stale for leftover in leftovers):
+        leftovers = _confirm_by_store_clock(archive, leftovers, now, grace)
+    for leftover in leftovers:
         if not leftover.is_stale:
             retained.append(leftover)
             continue
@@ -80,6 +86,33 @@ def sweep_uploads(archive: Archive, *, grace: timedelta, dry_run: bool = False) 
     if not dry_run:
         sweep_removal_records(archive)
     return SweepOutcome(tuple(removed), tuple(retained), tuple(locked), failure)
+
+
+def _find_leftovers(archive: Archive, now: datetime, grace: timedelta) -> list[Leftover]:
+    return [*_find_unfinished_uploads(archive, now, grace), *_find_uncommitted_folders(archive, now, grace)]
+
+
+def _confirm_by_store_clock(
+    archive: Archive, leftovers: list[Leftover], now: datetime, grace: timedelta
+) -> list[Leftover]:
+    """Evaluate the leftovers at the store's time. An object is written only if the stored ones do not show enough."""
+    written_at = max((stored.modified_at for stored in archive.store.list(archive.layout.snapshots)), default=None)
+    confirmed = _find_leftovers(archive, min(now, written_at), grace) if written_at is not None else []
+    if {entry.name for entry in confirmed if entry.is_stale} >= {entry.name for entry in leftovers if entry.is_stale}:
+        return leftovers
+    key = archive.layout.data(SnapshotId.create(now, archive.context.tokens.token()))  # Any writer may use this path.
+    try:
+        archive.store.put(key, b"", if_absent=True)
+        store_now = archive.store.head(key).modified_at
+    except StoreUnreachable:
+        raise
+    except StoreFull:  # No upload can be making progress.
+        return leftovers
+    except StoreError:
+        return confirmed
+    with suppress(StoreError):
+        archive.store.delete(key)
+    return _find_leftovers(archive, store_now, grace) if now - store_now > MAX_CLOCK_SKEW else leftovers
 
 
 def _find_unfinished_uploads(archive: Archive, now: datetime, grace: timedelta) -> Iterator[Leftover]:
