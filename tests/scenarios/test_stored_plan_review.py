@@ -65,6 +65,7 @@ def test_plan_lists_every_file_that_it_writes() -> None:
 @pytest.mark.parametrize("yes", [False, True])
 def test_restore_lists_the_files_before_it_checks_the_nodes(monkeypatch: pytest.MonkeyPatch, yes: bool) -> None:
     monkeypatch.setattr(checked_plan, "check_prerequisites", Mock())
+    monkeypatch.setattr(checked_plan, "settle_recipients", Mock())
     monkeypatch.setattr(checked_plan, "make_plan", Mock(return_value=PLAN_WITH_FILES))
     monkeypatch.setattr(checked_plan, "check_plan", Mock(side_effect=Cancelled("stopped by the test")))
     output = io.StringIO()

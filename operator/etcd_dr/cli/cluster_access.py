@@ -23,6 +23,7 @@ from etcd_dr.errors import SnapshotNotFound, StoreError, StoreFull
 from etcd_dr.hints import hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import ObjectStore
+from etcd_dr.ports.signatures import NoSignatures
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.clusters import choose_cluster, choose_store, find_clusters
 from etcd_dr.workflows.snapshots.index import update_index
@@ -104,6 +105,7 @@ def open_cluster_for_reading(invocation: Invocation) -> Iterator[ClusterAccess]:
     root, cluster = _plain_directory(invocation)
     if root is not None:
         with closing(DirectoryObjectStore(root, clock=context.clock, tokens=context.tokens)) as store:
+            store.signatures = NoSignatures(expects_encryption=True)
             names = find_clusters(store, prefix="")
             if cluster in names or (cluster is None and len(names) == 1):
                 yield ClusterAccess(

@@ -10,6 +10,7 @@ import click
 
 from etcd_dr import __version__
 from etcd_dr.adapters.local_files import AtomicFileSink, make_directory, translate_file_errors, write_atomically
+from etcd_dr.adapters.ownership import inherit_owner
 from etcd_dr.adapters.signatures import signer_for_key
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.command import Command
@@ -184,10 +185,10 @@ def _write_cluster_report(
 
 def _report_signer(access: ClusterAccess) -> ReportSigner | None:
     key = access.store.signatures.public_key
-    trust = access.target.trust
-    if not key or trust is None or trust.signing_key is None:
+    if not key:
         return None
-    return ReportSigner(principal(signer_for_key(key, trust.signing_key).name), key)
+    key_file = access.target.store_keys.signing_key
+    return ReportSigner(principal(signer_for_key(key, key_file).name if key_file is not None else ""), key)
 
 
 def _add_allowed_signer(path: Path, signer: ReportSigner) -> None:
@@ -200,6 +201,7 @@ def _add_allowed_signer(path: Path, signer: ReportSigner) -> None:
         after = with_signer(before, signer)
         if after != before:
             write_atomically(path, after.encode())
+            inherit_owner(path)
 
 
 def _run_document(run: ReportRun) -> ReportRunDocument:

@@ -18,11 +18,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from etcd_dr.adapters.key_files import read_key_file
 from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.platforms import platform_cli
-from etcd_dr.config.store_location import location_of
-from etcd_dr.config.stores.bucket import BucketSection
-from etcd_dr.config.stores.section import StoreSection
+from etcd_dr.config.portable_url import PLACEHOLDER_DIRECTORY, placeholder_for, portable_url
 from etcd_dr.config.target import Target
 from etcd_dr.domain.signatures import Signer
 from etcd_dr.hints import ShellCommand, hint, hint_parts
@@ -30,7 +29,6 @@ from etcd_dr.hints import ShellCommand, hint, hint_parts
 DEPLOYMENT_VARIABLE = "OPERATOR_DEPLOYMENT"
 """The operator's Deployment as NAMESPACE/NAME. The chart sets this variable."""
 
-_PLACEHOLDER_DIRECTORY = Path("/PATH/TO")
 _OPERATOR_COMMAND = re.compile(
     r"etcd-dr (snapshot (save|import|copy|sign|pin|unpin|prune|delete|undelete|verify-external)|members defragment"
     r"|config (check|show)|status (objectives|report)|operator)\b"
@@ -52,7 +50,7 @@ class OperatorLocation:
     deployment: str
 
     def path_for_reader(self, path: Path) -> Path:
-        return _PLACEHOLDER_DIRECTORY / path.name if self.deployment else path
+        return placeholder_for(path) if self.deployment else path
 
 
 class OperatorHints:
@@ -104,8 +102,8 @@ class OperatorHints:
         if not has_credentials and any(store.section.directory is None for store in target.stores):
             place += ", with the store's credentials exported"
         sentences = [f"Run etcd-dr commands {place}."]
-        if str(_PLACEHOLDER_DIRECTORY) in str(options):
-            sentences.append(f"Replace {_PLACEHOLDER_DIRECTORY} with the location of each file.")
+        if str(PLACEHOLDER_DIRECTORY) in str(options):
+            sentences.append(f"Replace {PLACEHOLDER_DIRECTORY} with the location of each file.")
         return " ".join(sentences)
 
     def _complete_line(self, line: str, target: Target) -> str:
@@ -114,6 +112,11 @@ class OperatorHints:
     def _complete_command(self, command: str, target: Target) -> str:
         location = self._location
         cluster = target.effective_name
+        if " --operator-secret " in command:  # The key file must stay out of the pod.
+            is_complete = " --store " in command
+            return (
+                command if is_complete else HintCompleter(_reader_options(target, location)).complete_command(command)
+            )
         needs_operator = _OPERATOR_COMMAND.match(command) or _CONFIGURED_STORE_OPTION.search(command)
         if not needs_operator or not command.startswith("etcd-dr "):
             return HintCompleter(_reader_options(target, location)).complete_command(command)
@@ -130,11 +133,11 @@ class OperatorHints:
 def _reader_options(target: Target, location: OperatorLocation, *, needs_settings: bool = False) -> dict[str, Any]:
     """Return the global options that replace the operator's configuration, keyed as in `GlobalOptions`."""
     options: dict[str, Any] = {"cluster": target.effective_name}
-    config_file = _PLACEHOLDER_DIRECTORY / "values.yaml" if location.deployment else location.config_file
+    config_file = PLACEHOLDER_DIRECTORY / "values.yaml" if location.deployment else location.config_file
     if config_file is not None and (needs_settings or _needs_configuration(target, location)):
         options["config"] = config_file
     else:
-        options["store"] = _store_url(target.require_store(), location)
+        options["store"] = portable_url(target.require_store(), location.path_for_reader)
         options["no_encryption"] = not target.encryption.enabled
         options |= _member_options(target, location)
         if target.trust is not None:
@@ -145,7 +148,7 @@ def _reader_options(target: Target, location: OperatorLocation, *, needs_setting
     options |= platform_cli(target.platform).credential_options(location)
     if target.encryption.enabled:
         identities = list(map(location.path_for_reader, target.encryption.identity_files))
-        options["identity"] = identities or [_PLACEHOLDER_DIRECTORY / "etcd-dr.key"]
+        options["identity"] = identities or [PLACEHOLDER_DIRECTORY / "etcd-dr.key"]
     return options
 
 
@@ -172,22 +175,8 @@ def _writer_options(command: str, target: Target, location: OperatorLocation) ->
     if "config" not in options:
         options["recipient"] = list(target.encryption.recipients)
         options["recipients_file"] = list(map(location.path_for_reader, target.encryption.recipients_files))
-    # A rescue must not wait for a key that may exist only in a Secret.
-    if target.trust is not None and target.trust.signing_key is not None and not _RESCUE_OPTION.search(command):
-        options["signing_key"] = location.path_for_reader(target.trust.signing_key)
+    # A rescue must not wait for a key that may exist only in a Secret. An operator key follows from the identity.
+    key_file = target.trust.signing_key if target.trust is not None else None
+    if key_file is not None and not _RESCUE_OPTION.search(command) and not read_key_file(key_file).requires_signatures:
+        options["signing_key"] = location.path_for_reader(key_file)
     return options
-
-
-def _store_url(section: StoreSection, location: OperatorLocation) -> str:
-    """Return the store's URL with all of its settings, except for those that select the operator's credentials."""
-    url = location_of(section).url
-    settings = section.settings
-    if not isinstance(settings, BucketSection):
-        return url.removeprefix("file://")
-    changes: dict[str, Path | None] = {}
-    for name, value in settings:
-        if name == "profile" or value in settings.credential_paths:
-            changes[name] = None
-        elif isinstance(value, Path):
-            changes[name] = location.path_for_reader(value)
-    return settings.model_copy(update=changes).url_with_settings(url, include_all=True)

@@ -15,7 +15,6 @@ from etcd_dr.config.target import Target
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.manifest import recipients_of
 from etcd_dr.domain.snapshots.mass_deletion import MassDeletion
 from etcd_dr.errors import EtcdDrError, Failure, StoreError
 from etcd_dr.ports.context import Context
@@ -30,7 +29,8 @@ from etcd_dr.workflows.readiness.settings import (
     lifecycle_problems,
     read_store,
 )
-from etcd_dr.workflows.snapshots.lost_prefixes import decrypt_prefixes
+from etcd_dr.workflows.snapshots.capacity import check_capacity
+from etcd_dr.workflows.snapshots.lost_prefixes import unseal_deletion
 
 _STORE_TIMEOUT = timedelta(seconds=5)
 """The timeout for requests to the store during a health check.
@@ -75,32 +75,26 @@ class SnapshotFactsReader:
             mass_deletion=self._with_prefixes(deletion) if deletion is not None else None,
             defragmentations=defragmentations,
             lifecycle_problems=tuple(self._lifecycle_problems(reading.catalog)),
+            capacity_problems=tuple(self._capacity_problems(reading.catalog)),
         )
         return facts, reading
 
     def _with_prefixes(self, deletion: MassDeletion) -> MassDeletion:
-        """Decrypt the affected prefixes if possible. A failure must not hide the deletion."""
-        loss = deletion.key_loss
-        if loss is None or loss.encrypted_names is None:
-            return deletion
-        from etcd_dr.adapters.identity_files import known_keys
-        from etcd_dr.wiring.toolset import make_decoder
+        from etcd_dr.wiring.sealing import make_unsealer
 
-        encryption = self._target.encryption
-        # This excludes age plugins, which could block an unattended check by waiting for a PIN or a touch.
-        if known_keys(encryption).recipients.isdisjoint(recipients_of(loss.stages)):
-            return deletion
-        try:
-            decoder = make_decoder(encryption, tools=self._target.tools)
-            return replace(deletion, key_loss=decrypt_prefixes(loss, decoder))
-        except (EtcdDrError, ValueError):
-            return deletion
+        return unseal_deletion(deletion, make_unsealer(self._target))
 
     def _lifecycle_problems(self, catalog: Catalog) -> Iterator[Finding]:
         unreadable = {store.name for store in catalog.stores if store.failure is not None}
         for store, archive in zip(self._target.stores, self.archive.per_store, strict=False):
             if store.name not in unreadable:
                 yield from lifecycle_problems(self._target.replace(retention=store.retention), archive, catalog)
+
+    def _capacity_problems(self, catalog: Catalog) -> Iterator[Finding]:
+        catalogs = [store.catalog for store in catalog.stores] or [catalog]
+        for store, archive, own in zip(self._target.stores, self.archive.per_store, catalogs, strict=False):
+            if own is not None:
+                yield from check_capacity(self._target, archive, own, store.retention.policy)
 
     def _facts_for_error(self, error: EtcdDrError) -> SnapshotFacts:
         return SnapshotFacts(store=self.archive.store.url(), failure=Failure.of(error))

@@ -161,16 +161,18 @@ def _count_hidden(problems: Sequence[Problem]) -> list[str]:
 
 
 def _urgent_problems(problems: Sequence[Problem], status: ClusterOverview) -> list[Problem]:
-    """Return every fault. If nothing is broken, return the first warnings that can wait."""
+    """Return every fault. If nothing is broken, return the first warnings that can wait, and missing signatures."""
     # The first line and the rows already state these problems, and fixing them does not end an outage.
     deferred = {"schedule.none", *(reason.code for reason in status.readiness.reprovision.reasons)}
     warnings = [problem for problem in problems if problem.severity.rank > Severity.INFO.rank]
     if faults := [problem for problem in warnings if not problem.can_wait and problem.cause.code not in deferred]:
         return faults
+    # This is only a note, so that an upgrade does not change the exit status.
+    unsigned = [problem for problem in problems if problem.cause.code == "signature.off"]
     if warnings:
-        return warnings[:_MAX_WARNINGS_THAT_CAN_WAIT]
+        return [*warnings[: _MAX_WARNINGS_THAT_CAN_WAIT - len(unsigned)], *unsigned]
     # No other note affects the exit status.
-    return [problem for problem in problems if problem.cause.code == "objective.rto_unmeasured"]
+    return [*(problem for problem in problems if problem.cause.code == "objective.rto_unmeasured"), *unsigned]
 
 
 def _backup_rows(status: ClusterOverview) -> Iterator[tuple[Cell, Cell]]:

@@ -215,7 +215,11 @@ def _build_cluster_target(config: Config, cluster: ClusterSection) -> Target:
 
 def _build_base_target(config: Config, *, name: str | None, store: StoreSection | None) -> Target:
     target = Target(name=name, store=store, upload_grace=config.operator.upload_grace, **_shared_fields(config))
-    return target.replace(chart_secrets=config.chart_secrets, default_signing_key=default_signing_key(config))
+    return target.replace(
+        chart_secrets=config.chart_secrets,
+        default_signing_key=default_signing_key(config),
+        signing_secret=config.signing_secret,
+    )
 
 
 def _shared_fields(section: Config | ClusterSection) -> dict[str, Any]:

@@ -11,7 +11,7 @@ from etcd_dr.config.fields import CONFIG_DIRECTORY
 from etcd_dr.config.former_keys import BothNamesSet, rename_former_keys
 from etcd_dr.config.helm_release import find_helm_release
 from etcd_dr.config.helm_values import CHART_SECRETS, find_chart_values, read_chart_values
-from etcd_dr.config.model import Config
+from etcd_dr.config.model import SIGNING_SECRET_VARIABLE, Config
 from etcd_dr.config.overrides import apply_environment
 from etcd_dr.config.suggestions import explain_config_errors
 from etcd_dr.config.yaml_reader import read_yaml
@@ -70,8 +70,13 @@ def parse_config(
     if values is not None:
         document, secrets = read_chart_values(values, environment, file=subject)
     overrides = apply_environment(document, environment)
+    context = {
+        CONFIG_DIRECTORY: directory,
+        CHART_SECRETS: secrets,
+        SIGNING_SECRET_VARIABLE: environment.get(SIGNING_SECRET_VARIABLE, ""),
+    }
     try:
-        return Config.model_validate(document, context={CONFIG_DIRECTORY: directory, CHART_SECRETS: secrets})
+        return Config.model_validate(document, context=context)
     except ValidationError as error:
         messages, total = explain_config_errors(error, document, as_helm_values=is_rendered)
         override_note = f" These environment variables override the file: {', '.join(overrides)}." if overrides else ""

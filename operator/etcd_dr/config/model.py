@@ -40,6 +40,7 @@ NAMESPACE_PATTERN = r"^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$"
 
 Names are validated because special characters could alter the URL path of an API request.
 """
+SIGNING_SECRET_VARIABLE = "OPERATOR_SIGNING_SECRET"  # noqa: S105 - the name of a variable
 _HEADER = re.compile(r"[A-Za-z0-9-]{1,64}", re.ASCII)
 _BASE_PATH = re.compile(r"(/[A-Za-z0-9._~-]+)*", re.ASCII)
 # A comma is a separator only before another key, because the comment of an SSH key can contain commas.
@@ -369,6 +370,12 @@ class Config(Section):
 
     _chart_secrets: ChartSecrets | None = PrivateAttr(default=None)
     _directory: Path | None = PrivateAttr(default=None)
+    _signing_secret: str = PrivateAttr(default="")
+
+    @property
+    def signing_secret(self) -> str:
+        """The NAMESPACE/NAME of the Secret from which the chart mounts the signing key, or an empty string."""
+        return self._signing_secret
 
     @property
     def directory(self) -> Path | None:
@@ -383,6 +390,7 @@ class Config(Section):
         if isinstance(context, dict):
             self._chart_secrets = context.get(CHART_SECRETS)
             self._directory = context.get(CONFIG_DIRECTORY)
+            self._signing_secret = context.get(SIGNING_SECRET_VARIABLE, "")
 
     @model_validator(mode="after")
     def _check(self) -> Self:

@@ -142,6 +142,7 @@ class Target:
     encryption: EncryptionSection = field(default_factory=EncryptionSection.model_construct)
     trust: TrustSection | None = None
     default_signing_key: Path | None = None
+    signing_secret: str = ""
     compression: CompressionSection = field(default_factory=CompressionSection.model_construct)
     scratch_dir: Path | None = None
     state_dir: Path | None = None

@@ -8,7 +8,7 @@ Signatures use the SSHSIG format of `ssh-keygen -Y sign` (OpenSSH's PROTOCOL.ssh
 `etcd-dr:<cluster>/<key relative to the cluster's folder>`, so copying a record to another object key invalidates its
 signature.
 
-Signatures are checked only if trusted signers are configured.
+Signatures are checked only if a signer is trusted (see `adapters/signatures.py`).
 """
 
 from __future__ import annotations
@@ -32,6 +32,11 @@ KEY_TYPES = (
     "sk-ecdsa-sha2-nistp256@openssh.com",
 )
 ALLOWED_SIGNERS_NAME = "allowed_signers"
+
+START_SIGNING_HINT = hint(
+    "To get the command that starts signing, run `etcd-dr status` in the operator's pod or on its machine. See "
+    "`etcd-dr docs sign-snapshots`."
+)
 
 _SIGNATURE_FIELD = re.compile(rb',"signature":"([A-Za-z0-9+/]{40,8000}={0,2})"\}\Z')
 
@@ -78,18 +83,28 @@ class SignatureStatus(StrEnum):
     BROKEN = "broken"
 
 
+class UncheckedSigning(StrEnum):
+    """How a store that has been signed appears to a machine that trusts no signer."""
+
+    CONTINUES = "continues"
+    STOPPED = "stopped"
+    """The snapshot is unsigned, so the machines that check signatures reject it."""
+
+
 @dataclass(frozen=True, slots=True)
 class SignatureCheck:
     """The status of a record's signature and the identity of its signer.
 
     `signer` is the name of a trusted signer, or the fingerprint of an untrusted key. `key` is the public key.
-    `is_attested` is true if the signature was added after the record was written.
+    `is_attested` is true if the signature was added after the record was written. If signatures are not checked,
+    `signing` is set for a store's newest snapshot.
     """
 
     status: SignatureStatus
     signer: str = ""
     key: str = ""
     is_attested: bool = False
+    signing: UncheckedSigning | None = None
 
     @property
     def is_acceptable(self) -> bool:
@@ -104,7 +119,7 @@ class SignatureCheck:
     def summary(self) -> str:
         match self.status:
             case SignatureStatus.NOT_CHECKED:
-                return "signature not checked (no trusted signers are configured)"
+                return "signature not checked (no signer is trusted)"
             case SignatureStatus.SIGNED:
                 return f"signed by {self.signer}"
             case SignatureStatus.UNSIGNED:
@@ -122,7 +137,7 @@ UNSIGNED = SignatureCheck(SignatureStatus.UNSIGNED)
 def sign_elsewhere_hint(cluster: str, snapshot_id: str) -> str:
     return hint(
         f"Snapshot {snapshot_id} has no trusted signature and will not be selected automatically for recovery. This "
-        "machine has no trusted signing key. Sign the snapshot on a machine that has the key:",
+        "command had no trusted signing key. Sign the snapshot with --identity FILE, or where the operator runs:",
         ShellCommand(f"etcd-dr snapshot sign --cluster {cluster} {snapshot_id}"),
     )
 

@@ -17,6 +17,7 @@ from datetime import datetime, timedelta
 from functools import partial
 
 from etcd_dr.adapters.context import steady_seconds
+from etcd_dr.adapters.disk_reserve import require_reserve
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.config.model import Config
 from etcd_dr.config.store_keys import StoreKeys
@@ -213,7 +214,9 @@ def make_controllers(
         if mass_deletion_thresholds(target) is not None:
             counter = key_counter(target, context)
         if target.change_log.enabled:
-            digests = ChangeDigests(target.scratch_dir, late_after=recording_settings(target).late_after)
+            digests = ChangeDigests(
+                target.scratch_dir, late_after=recording_settings(target).late_after, require_space=require_reserve
+            )
             etcd = connect_etcd(target.require_etcd(), context)
 
         read_nodes = None

@@ -24,7 +24,7 @@ from apscheduler.executors.pool import ThreadPoolExecutor
 from apscheduler.triggers.date import DateTrigger
 
 from etcd_dr import __version__
-from etcd_dr.adapters.context import SystemClock, collect_garbage_regularly, configure_allocator
+from etcd_dr.adapters.context import CancellationSwitch, SystemClock, collect_garbage_regularly, configure_allocator
 from etcd_dr.adapters.signatures import SshSignatures
 from etcd_dr.concurrency import DaemonThreadPool, start_task
 from etcd_dr.config.cluster import ClusterSection
@@ -37,6 +37,7 @@ from etcd_dr.operator.backup_monitoring import ExternalBackupJob
 from etcd_dr.operator.controller import ClusterController, initial_cluster_state, make_controllers
 from etcd_dr.operator.hints import is_pod_reachable
 from etcd_dr.operator.http_server import HttpProbeResponse, HttpServer, build_app
+from etcd_dr.operator.key_changes import KeyChanges
 from etcd_dr.operator.leadership import leadership_lines, make_leadership
 from etcd_dr.operator.logs import library_logs_as_events
 from etcd_dr.operator.metrics import OperatorMetrics
@@ -82,20 +83,24 @@ def run_operator(
 ) -> bool:
     """Run the operator until it is canceled, and return whether all work stopped within the grace period.
 
-    `on_listening` is called after all ports are bound and before any job starts.
+    `on_listening` is called after all ports are bound and before any job starts. If the operator receives another
+    signing key, all of its components are stopped and created again.
     """
     configure_allocator()  # must run before any thread creates its malloc arena
     stopped = Event()
-    with (
-        library_logs_as_events(context.events),
-        context.cancellation.on_cancel(stopped.set),
-        OperatorProcess(config, context, open_page=open_page, hints=hints) as process,
-    ):
-        on_listening(process)
-        collect_garbage_regularly()
-        process.start()
-        stopped.wait()
-        return process.stop()
+    with library_logs_as_events(context.events), context.cancellation.on_cancel(stopped.set):
+        while True:
+            key_changes = KeyChanges(StoreKeys.of(config))
+            run = CancellationSwitch()
+            with OperatorProcess(config, context.with_cancellation(run), open_page=open_page, hints=hints) as process:
+                on_listening(process)
+                collect_garbage_regularly()
+                process.start()
+                has_new_key = key_changes.wait(until=stopped)
+                run.cancel("new signing key" if has_new_key else context.cancellation.reason)
+                is_clean = process.stop()
+            if stopped.is_set() or not is_clean:
+                return is_clean
 
 
 class OperatorProcess:

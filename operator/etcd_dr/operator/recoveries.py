@@ -440,7 +440,7 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
             if self._spec.abort:
                 return None
             raise _ApprovedPlanOutdated(reason)
-        if plan is None or str(plan.digest) != digest:
+        if plan is None or not plan.is_approved_by(digest):
             raise JournalDamaged(
                 f"the plan in the journal does not match the approved digest {digest}",
                 subject=f"recovery {recovery_id}",
@@ -542,6 +542,7 @@ def _open_session(
     target: Target, check_permissions: Callable[[], None], state_dir: Path, context: Context
 ) -> Iterator[RecoverySession]:
     check_permissions()
+    context = replace(context, keeps_disk_reserve=False)
     with ExitStack() as stack:
         # The copies must remain usable if the main store's credentials are lost.
         store = (

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Protocol
 
-from etcd_dr.domain.signatures import SIGNATURE_NOT_CHECKED, SignatureCheck, SignedRecord, Signer
+from etcd_dr.domain.signatures import SIGNATURE_NOT_CHECKED, START_SIGNING_HINT, SignatureCheck, SignedRecord, Signer
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import ShellCommand, hint
 
@@ -105,7 +105,10 @@ def no_signing_key_error() -> ConfigError:
     return ConfigError(
         "no signing key is configured",
         subject="trust.signing_key",
-        next_step=hint(CREATE_SIGNING_KEY_HINT, "Then specify the key with --signing-key signing.key."),
+        next_step=hint(
+            "If the store is signed, specify your key with --identity FILE, or a separate key with --signing-key FILE.",
+            START_SIGNING_HINT,
+        ),
     )
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.adapters.journal import LocalWorkDirectories
@@ -22,6 +22,7 @@ from etcd_dr.ports.kubernetes import ApiAccess, ApiServer, WorkloadApi
 from etcd_dr.wiring.members import cluster_observer, connect_members, raise_if_undiscovered
 from etcd_dr.wiring.platforms import platform_wiring
 from etcd_dr.wiring.recovery import journal_sources, recoveries_dir, recovery_journal, restore_environment
+from etcd_dr.wiring.stores import with_keys
 from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder, make_scan_request, snapshot_limits
 from etcd_dr.workflows.external_backups.scan import BackupScanRequest
 from etcd_dr.workflows.nodes.compare import RestoreEnvironment
@@ -51,8 +52,16 @@ class ConfiguredRecoverySession(RecoverySession):
     def toolset(self) -> ConfiguredToolset:
         return ConfiguredToolset(self.target, self.context, self.stores)
 
+    def with_identity(self, path: Path) -> Self:
+        """Add the identity, which also determines the trusted signers."""
+        session = RecoverySession.with_identity(self, path)
+        keys = session.target.store_keys
+        stores = self.stores if self.stores is None or self.stores.is_temporary else with_keys(self.stores, keys)
+        unselected = tuple(with_keys(store, keys) for store in self.unselected_stores)
+        return replace(session, stores=stores, unselected_stores=unselected)
+
     def journal(self) -> JournalStore:
-        return recovery_journal(self.shared_archive, self.cluster, state_dir=self.state_dir)
+        return recovery_journal(self.shared_archive, self.cluster, state_dir=self.state_dir, target=self.target)
 
     def assess_ports(self) -> AssessPorts:
         target = self.target
@@ -67,7 +76,7 @@ class ConfiguredRecoverySession(RecoverySession):
             pause=CancellablePause(context.cancellation),
             limits=snapshot_limits(target),
             server=target.server,
-            journals=journal_sources(self.stores, self.cluster, state_dir=self.state_dir),
+            journals=journal_sources(self.stores, self.cluster, state_dir=self.state_dir, target=self.target),
             new_nodes=[node.name for node in target.new_nodes],
         )
         ports = replace(
@@ -130,7 +139,7 @@ class ConfiguredRecoverySession(RecoverySession):
             state_dir=self.state_dir,
             read_only=False,
             trust_unsigned=trust_unsigned,
-            withholds_names=self.target.encryption.enabled and not self.target.snapshot.plaintext_names,
+            target=self.target,
         )
 
     def _compare(

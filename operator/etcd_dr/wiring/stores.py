@@ -37,7 +37,12 @@ def open_store(
         # Another tool's directory has an unknown layout, and etcd-dr never writes to it.
         guard = None if allow_empty_segments else MountGuard(section.directory.path, section.prefix)
         store = DirectoryObjectStore(
-            section.directory, prefix=section.prefix, clock=context.clock, tokens=context.tokens, guard=guard
+            section.directory,
+            prefix=section.prefix,
+            clock=context.clock,
+            tokens=context.tokens,
+            guard=guard,
+            keeps_reserve=context.keeps_disk_reserve,
         )
     elif section.s3 is not None:
         from etcd_dr.adapters.stores.s3.store import S3ObjectStore  # loads boto3

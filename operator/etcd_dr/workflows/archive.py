@@ -463,6 +463,14 @@ def _read_newest(archive: Archive) -> NewestSnapshots:
     return NewestSnapshots(cluster=archive.cluster, snapshots=())
 
 
+def has_been_signed(archive: Archive) -> bool:
+    """Return whether any writer signs this store, so that unsigned records may not count. Errors count as no."""
+    try:
+        return archive.size_of(archive.layout.newest) is not None
+    except StoreError:
+        return False
+
+
 def read_unreferenced_snapshots(archive: Archive) -> tuple[EarlierSnapshot, ...]:
     try:
         return _read_newest(archive).snapshots

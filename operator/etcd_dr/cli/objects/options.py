@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING
 from etcd_dr.cli.aliases import PLAIN_KEYS_HINT
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.keys.resolver import DatabaseResolver
+from etcd_dr.cli.kubeconfig import find_kubeconfig
 from etcd_dr.cli.objects.parameters import (
     ApiCredentialOptions,
     KubernetesStorageOptions,
     ObjectSelectionOptions,
     ObjectSourceOptions,
 )
-from etcd_dr.cli.process import home_directory
 from etcd_dr.config.target import Target
 from etcd_dr.domain.objects.selector import ObjectSelector, parse_names
 from etcd_dr.domain.objects.stored import ObjectIdentity, StoredObject
@@ -38,8 +38,6 @@ from etcd_dr.workflows.objects.search import ObjectSearch, ObjectSource
 
 if TYPE_CHECKING:
     from etcd_dr.workflows.objects.logged import LoggedDeletions  # Loads numpy.
-
-_ADMIN_KUBECONFIG = Path("/etc/kubernetes/admin.conf")
 
 
 class SourceResolver(DatabaseResolver):
@@ -163,7 +161,7 @@ def open_server(
             subject=f"--context {invocation.options.talos_context}",
             next_step="To select a kubeconfig context, use --kube-context NAME.",
         )
-    file = _kubeconfig(invocation, credentials)
+    file = find_kubeconfig(invocation, credentials.kubeconfig)
     try:
         server = open_object_server(
             kubeconfig=file,
@@ -184,14 +182,6 @@ def open_server(
         yield server
     finally:
         server.close()
-
-
-def _kubeconfig(invocation: Invocation, credentials: ApiCredentialOptions) -> Path:
-    if specified := credentials.kubeconfig or invocation.environment.get("KUBECONFIG"):
-        return Path(specified)
-    default = home_directory(next_step="Specify a kubeconfig file with --kubeconfig FILE.") / ".kube" / "config"
-    is_admin_readable = invocation.may_be_on_node and os.access(_ADMIN_KUBECONFIG, os.R_OK)
-    return _ADMIN_KUBECONFIG if is_admin_readable and not os.access(default, os.F_OK) else default
 
 
 def _encryption_config(invocation: Invocation, storage: KubernetesStorageOptions) -> Path | None:

@@ -109,7 +109,7 @@ def open_session(
         progress = create_progress(
             Screen(invocation.stderr), is_quiet=invocation.options.quiet, prints_summaries=verbose
         )
-        context = replace(context, progress=progress)
+        context = replace(context, progress=progress, keeps_disk_reserve=False)
         target, store = _open_store(invocation, target, context, stack, nodes=nodes, has_backup=backup is not None)
         cluster = _resolve_cluster_name(target, store, context, nodes)
         archive = None

@@ -16,13 +16,14 @@ from __future__ import annotations
 import shlex
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
 import click
 
+from etcd_dr.adapters.reaper import Reaper
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.default_cluster import target_with_members
@@ -53,6 +54,7 @@ from etcd_dr.errors import (
     FileUnreadable,
     ManifestInvalid,
     SnapshotVerificationFailed,
+    StoreDenied,
     StoreError,
     StoreFull,
     UsageError,
@@ -60,11 +62,13 @@ from etcd_dr.errors import (
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.platforms import platform_wiring
-from etcd_dr.wiring.stores import layout_of, open_store
+from etcd_dr.wiring.stores import layout_of, open_store, with_keys
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.clusters import find_clusters
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.commit import check_can_store
+from etcd_dr.workflows.snapshots.retention_settings import configured_retention
 from etcd_dr.workflows.snapshots.take import SnapshotOutcome, TakeSnapshotRequest, take_snapshot
 from etcd_dr.workflows.transfer import fetch_snapshot
 
@@ -258,6 +262,7 @@ def _save_snapshot(
         labels={**target.labels, **labels},
         accept_new_cluster_id=options.accept_new_cluster_id,
         platform=platform_wiring(target.platform).snapshot_api,
+        retention=configured_retention(target),
     )
     ports = ConfiguredToolset(target, context, access.archive)
     outcome = take_snapshot(request, dependencies=ports)
@@ -364,6 +369,17 @@ def _result_page(
         yield hint_block(invocation.hints.complete(warning), label="warning: ")
 
 
+def _signed_if_new(access: ClusterAccess) -> ClusterAccess:
+    """Sign the first snapshot in a store with the identity, so that the identity rejects later forgeries."""
+    target = access.target
+    if not target.encryption.identity_files or target.trust is not None or target.copies:
+        return access
+    with suppress(StoreDenied):  # The credentials may allow only this cluster's folder.
+        if not access.store.signatures.public_key and not find_clusters(access.store, prefix=access.layout.prefix):
+            return replace(access, archive=with_keys(access.archive, replace(target.store_keys, starts_signing=True)))
+    return access
+
+
 @contextmanager
 def _open_destination(
     invocation: Invocation, context: Context, file: Path | None, *, overwrite: bool, by_members: bool = False
@@ -371,8 +387,15 @@ def _open_destination(
     if file is None:
         target_with_members(invocation).require_own_snapshots()
         with open_cluster(invocation, context, by_members=by_members, all_stores=True) as access:
-            yield _SaveDestination(access)
+            yield _SaveDestination(_signed_if_new(access))
         return
+    if invocation.options.recipient or invocation.options.recipients_file:
+        raise UsageError(
+            "cannot encrypt a snapshot that is saved to a file, because the file has etcdctl's format",
+            subject=str(file),
+            next_step="To save an encrypted snapshot, replace the file name with --store DIRECTORY. To write an "
+            "unencrypted file, omit --recipient and --recipients-file.",
+        )
     destination = _validate_destination(file, overwrite=overwrite)
     try:
         temporary = tempfile.TemporaryDirectory(prefix=".etcd-dr-save-", dir=destination.parent)
@@ -382,7 +405,7 @@ def _open_destination(
             subject=str(destination.parent),
             next_step="Specify a file in an existing directory that you have permission to write to.",
         ) from error
-    with temporary as directory:
+    with Reaper(Path(temporary.name)), temporary as directory:
         section = parse_store_url(directory)
         configured = target_with_members(invocation)
         target = replace(

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from datetime import datetime
 
 import click
 
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster, suggest_copies
-from etcd_dr.cli.command import Command
+from etcd_dr.cli.command import Command, Option
 from etcd_dr.cli.invocation import Invocation, confirm, pass_invocation
 from etcd_dr.cli.output import Cell, Page, table
-from etcd_dr.cli.parameters import dry_run_option, yes_option
+from etcd_dr.cli.parameters import PATH, PATH_TEXT, collect_options, dry_run_option, kube_context_option, yes_option
 from etcd_dr.cli.process import cancel_on_signals, whoami
 from etcd_dr.cli.snapshots.copying import (
     copies_page,
@@ -23,6 +24,7 @@ from etcd_dr.cli.snapshots.copying import (
 )
 from etcd_dr.cli.snapshots.formatting import signer_cell
 from etcd_dr.cli.snapshots.selection import resolve_snapshot
+from etcd_dr.cli.snapshots.start_signing import OperatorKeyOptions, SigningStart
 from etcd_dr.cli.snapshots.stores import suggest_other_stores, warn_of_failure
 from etcd_dr.cli.snapshots.verify_output import skipped_verification_documents
 from etcd_dr.cli.stop_hints import PARTIAL_CHANGES_HINT
@@ -60,15 +62,48 @@ from etcd_dr.workflows.snapshots.sign import (
     is_flag=True,
     help="Sign all snapshots that have no trusted signature. Skips snapshots that were modified after signing.",
 )
+@collect_options(
+    "operator",
+    OperatorKeyOptions,
+    click.option(
+        "--operator-secret",
+        metavar="NAMESPACE/NAME",
+        help="With --all, also write the operator's signing key to this Secret, and require signatures from now on.",
+    ),
+    click.option(
+        "--operator-key", type=PATH, metavar="FILE", help="Like --operator-secret, but write the key to this file."
+    ),
+    click.option(
+        "--kubeconfig",
+        cls=Option,
+        type=PATH_TEXT,
+        metavar="FILE",
+        env="KUBECONFIG",
+        help="kubeconfig file for --operator-secret.",
+    ),
+    kube_context_option,
+)
 @dry_run_option
 @yes_option
 @pass_invocation
-def sign(invocation: Invocation, *, snapshot_ids: tuple[str, ...], everything: bool, dry_run: bool, yes: bool) -> int:
+def sign(
+    invocation: Invocation,
+    *,
+    snapshot_ids: tuple[str, ...],
+    everything: bool,
+    operator: OperatorKeyOptions,
+    dry_run: bool,
+    yes: bool,
+) -> int:
     """Sign snapshots that have no trusted signature.
 
     Use this command for snapshots that were taken before you set up a signing key. The checksum of each snapshot is
     verified first. If an age identity is available, the snapshot's content is also verified. Damaged snapshots are not
     signed. With --all, the command skips them and continues.
+
+    With --operator-secret or --operator-key, the command makes an installation require signatures. It signs the
+    existing snapshots and the change log with a key that is derived from --identity, gives that key to the operator,
+    and lists the signer in the identity file. It does not download the snapshots.
 
     With --yes, each snapshot is signed immediately after it is verified, so you can resume an interrupted run.
 
@@ -78,30 +113,28 @@ def sign(invocation: Invocation, *, snapshot_ids: tuple[str, ...], everything: b
     Exit status: 1 if any snapshot was not signed.
 
     Examples:
-      # Preview which snapshots would be signed
+      # Make a Helm release sign its snapshots
+      etcd-dr snapshot sign --all --identity etcd-dr.key --operator-secret kube-system/etcd-dr-signing
+
+      # Preview which snapshots a separate key would sign
       etcd-dr snapshot sign --all --signing-key signing.key --dry-run
 
       # Sign one snapshot
-      etcd-dr snapshot sign 20260820T03 --signing-key signing.key
+      etcd-dr snapshot sign 20260820T03 --identity etcd-dr.key
     """
-    if bool(snapshot_ids) == everything:
-        raise UsageError(
-            "no snapshots were specified" if not everything else "snapshot IDs cannot be combined with --all",
-            subject="snapshot sign",
-            next_step=hint(
-                "Specify either snapshot IDs or --all. List the snapshots and their signers:",
-                ShellCommand("etcd-dr snapshot list"),
-            ),
-        )
+    _validate_selection(snapshot_ids, operator, everything=everything)
     with (
         cancel_on_signals() as cancellation,
         open_cluster(
             invocation,
             invocation.context(cancellation, suppressed_events=("snapshot.verified", "snapshot.vouched")),
             all_stores=True,
-        ) as all_stores,
-        suggest_copies(all_stores.target),
+        ) as opened,
+        suggest_copies(opened.target),
+        ExitStack() as stack,
     ):
+        start = SigningStart(invocation, opened, operator, stack) if operator.is_requested else None
+        all_stores = opened if start is None else start.access
         access = replace(all_stores, archive=all_stores.archive.without_copies)
         signature = None if dry_run else check_signer(access.store.signatures)
         ports = access.toolset.with_identities()
@@ -109,21 +142,27 @@ def sign(invocation: Invocation, *, snapshot_ids: tuple[str, ...], everything: b
         by = whoami()
         with suggest_other_stores(access.archive, [store.name for store in access.target.copies]):
             snapshots, signed_before, removed = _select_snapshots(invocation, access, snapshot_ids or (), by=by)
+        if start is not None:
+            start.prepare(read_catalog(access.archive))
         examined: list[SigningCandidate] = []
         for snapshot in snapshots:
-            examined.append(check_for_signing(snapshot, dependencies=ports))
+            examined.append(check_for_signing(snapshot, dependencies=ports, reads_data=start is None))
             if yes and not dry_run and not examined[-1].problem:
                 attest_snapshot(examined[-1], by=by, archive=access.archive)
         intact = [result for result in examined if not result.problem]
         if examined or removed:
             invocation.print_text(_review_page(examined, removed, now=now))
-        if (intact or removed) and not dry_run:
-            confirm(invocation, _confirmation_text(len(intact), len(removed)), cluster=access.cluster, yes=yes)
+        description = _confirmation_text(len(intact), len(removed), start)
+        if start is not None and dry_run:
+            invocation.print_text(f"Without --dry-run: {description}.")
+        if (intact or removed or start) and not dry_run:
+            confirm(invocation, description, cluster=access.cluster, yes=yes)
             if not yes:  # With --yes, each snapshot was signed right after it was examined.
                 for result in intact:
                     attest_snapshot(result, by=by, archive=access.archive)
             for record in removed:
                 write_removal_record(access.archive, record)
+        conclusion = start.finish() if start is not None and not dry_run else ""
         syncs = []
         if all_stores.archive.copies and not dry_run:
             syncs = _copy_signatures(invocation, all_stores, everything=everything)
@@ -141,7 +180,27 @@ def sign(invocation: Invocation, *, snapshot_ids: tuple[str, ...], everything: b
     invocation.print_result(
         document, [*map(_describe_signed, signed_before), _format_summary(document), copies_page(syncs)]
     )
+    for line in conclusion.splitlines():
+        invocation.note(line)
     return SnapshotVerificationFailed.exit_status if len(intact) < len(examined) else 0
+
+
+def _validate_selection(snapshot_ids: Sequence[str], operator: OperatorKeyOptions, *, everything: bool) -> None:
+    if operator.is_requested and not everything:
+        raise UsageError(
+            "--operator-secret and --operator-key require --all",
+            subject="snapshot sign",
+            next_step="Add --all, so that the existing snapshots remain restorable.",
+        )
+    if bool(snapshot_ids) == everything:
+        raise UsageError(
+            "no snapshots were specified" if not everything else "snapshot IDs cannot be combined with --all",
+            subject="snapshot sign",
+            next_step=hint(
+                "Specify either snapshot IDs or --all. List the snapshots and their signers:",
+                ShellCommand("etcd-dr snapshot list"),
+            ),
+        )
 
 
 def _copy_signatures(invocation: Invocation, access: ClusterAccess, *, everything: bool) -> list[StoreSync]:
@@ -171,12 +230,14 @@ def _warn_if_unsigned(invocation: Invocation, archive: Archive) -> None:
         invocation.warn(invocation.hints.complete(text))
 
 
-def _confirmation_text(intact: int, removed: int) -> str:
+def _confirmation_text(intact: int, removed: int, start: SigningStart | None) -> str:
     sentences = []
     if intact:
         sentences.append(f"{format_count(intact, 'snapshot')} will be signed and then trusted for recovery")
     if removed:
         sentences.append(f"{format_count(removed, 'missing snapshot')} will be recorded as intentionally removed")
+    if start is not None:
+        sentences.append(start.description)
     return ". ".join(sentences)
 
 
@@ -230,6 +291,8 @@ def _skip_reason(examined: SigningCandidate) -> str:
 def _review_row(examined: SigningCandidate, age: str) -> tuple[Cell, ...]:
     manifest = examined.snapshot.manifest
     result = ("checksum only", "doubtful") if _skip_reason(examined) else ("intact", "good")
+    if examined.outcome is None:
+        result = ("not downloaded", "")
     if examined.problem:
         result = (f"DAMAGED: {examined.problem}", "bad")
     signer = signer_cell(examined.snapshot)

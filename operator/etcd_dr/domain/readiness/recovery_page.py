@@ -290,8 +290,8 @@ def _signers_section(facts: KitFacts) -> Iterator[str]:
     for signer in facts.signers:
         yield f"| {principal(signer.name)} | `{signer.key}` |"
     yield (
-        "\nTo sign the plan and the journal of a recovery, specify the private key of one of these signers with "
-        "`--signing-key FILE`."
+        "\nTo sign the plan and the journal of a recovery, specify your key with `--identity FILE`. A separate "
+        "signing key needs `--signing-key FILE`."
     )
     yield "To resume an unsigned recovery from another machine, you must specify `--trust-unsigned ID`."
     yield (

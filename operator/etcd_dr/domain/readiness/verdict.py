@@ -18,6 +18,7 @@ from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.readiness.objectives import RpoStatus, RtoBasis, RtoStatus
 from etcd_dr.domain.readiness.redundancy import Redundancy
 from etcd_dr.domain.readiness.reprovision import ReprovisionStatus, evaluate_reprovision, without_usable_snapshot
+from etcd_dr.domain.signatures import START_SIGNING_HINT
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -66,6 +67,7 @@ class ReadinessSettings:
     drill_max_age: timedelta | None = None
     thresholds: Thresholds = field(default_factory=Thresholds)
     keeps_control_plane_files: bool = False
+    signing_advice: str = START_SIGNING_HINT
     reading_max_age: timedelta = timedelta(minutes=30)
     mass_deletion_hold: timedelta = timedelta(days=7)
     is_external: bool = False

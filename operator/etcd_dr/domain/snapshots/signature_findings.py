@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime
 
 from etcd_dr.domain.findings import Finding, Severity, worst_first
-from etcd_dr.domain.signatures import SignatureStatus
+from etcd_dr.domain.signatures import START_SIGNING_HINT, SignatureStatus, UncheckedSigning
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.evaluation import snapshot_evidence
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -14,17 +14,44 @@ from etcd_dr.domain.text import format_count, format_timestamp, singular_or_plur
 from etcd_dr.hints import ShellCommand, hint
 
 
-def evaluate_signatures(catalog: Catalog) -> tuple[Finding, ...]:
+def evaluate_signatures(catalog: Catalog, signing_advice: str = START_SIGNING_HINT) -> tuple[Finding, ...]:
     """Return snapshot signature problems, most severe first.
 
-    Signatures are evaluated only if trusted signers are configured. Unsigned snapshots from before signing was enabled
+    Signatures are evaluated only if a signer is trusted. Unsigned snapshots from before signing was enabled
     produce an informational finding. Newer unsigned snapshots are never selected automatically, but are reported
     because they indicate a misconfiguration or an attack.
 
     Bulk signing is suggested only for snapshots from before signing was enabled. Deleting a snapshot is suggested only
     if its data no longer exists.
     """
+    if catalog.newest is not None and catalog.newest.signature.status is SignatureStatus.NOT_CHECKED:
+        return tuple(_check_without_signers(catalog, catalog.newest, signing_advice))
     return worst_first([*_check_vanished(catalog), *_check_rejected_signatures(catalog), *_check_unsigned(catalog)])
+
+
+def _check_without_signers(catalog: Catalog, newest: Snapshot, signing_advice: str) -> Iterator[Finding]:
+    if unencrypted := catalog.unsigned[::-1]:
+        yield Finding(
+            "signature.missing",
+            Severity.WARNING,
+            f"{_describe_snapshots(unencrypted)} {singular_or_plural(len(unencrypted), 'is', 'are')} not encrypted, "
+            "unlike earlier snapshots. Without a trusted signature, a restore skips such snapshots",
+            hint(
+                "If you have disabled encryption, add --no-encryption to each command. Otherwise, find out who has "
+                "written to the store:",
+                ShellCommand(f"etcd-dr snapshot show {unencrypted[0].id}"),
+            ),
+            evidence=snapshot_evidence(_ids(unencrypted)),
+        )
+    elif newest.signature.signing is UncheckedSigning.STOPPED:
+        yield Finding(
+            "signature.missing",
+            Severity.WARNING,
+            "the newest snapshot is unsigned, unlike earlier snapshots, so a restore with your key skips it. Either "
+            "the operator has no signing key, or someone else is writing to the store",
+            hint(f"If snapshot {newest.id} is the operator's, give the operator its key.", signing_advice),
+            evidence=snapshot_evidence(_ids([newest])),
+        )
 
 
 def _signing_enabled_at(catalog: Catalog) -> datetime | None:
@@ -39,7 +66,7 @@ def _signing_enabled_at(catalog: Catalog) -> datetime | None:
 def count_unsigned(catalog: Catalog) -> dict[str, int]:
     counts = {finding.code: finding.evidence["snapshots"] for finding in evaluate_signatures(catalog)}
     counted = {reason: int(counts.get(f"signature.{reason}") or 0) for reason in ("missing", "untrusted", "broken")}
-    return {**counted, "older": len(catalog.unsigned) - sum(counted.values())}
+    return {**counted, "older": max(0, len(catalog.unsigned) - sum(counted.values()))}
 
 
 def _check_unsigned(catalog: Catalog) -> Iterator[Finding]:
@@ -67,8 +94,8 @@ def _check_unsigned(catalog: Catalog) -> Iterator[Finding]:
             hint(
                 f"Check where the {singular_or_plural(len(new), 'snapshot', 'snapshots')} came from:",
                 ShellCommand(f"etcd-dr snapshot show {new[0].id}"),
-                "If one of your machines took the snapshots, set trust.signing_key on that machine. Then sign each "
-                "of those snapshots by ID:",
+                "If one of your machines took the snapshots, add --identity FILE or set trust.signing_key there. Then "
+                "sign each of those snapshots by ID:",
                 ShellCommand(f"etcd-dr snapshot sign {new[0].id}"),
             ),
             evidence=snapshot_evidence(_ids(new)),

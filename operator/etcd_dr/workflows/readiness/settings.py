@@ -30,6 +30,7 @@ from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.clusters import try_read_marker
 from etcd_dr.workflows.external_backups.store import read_ledger
 from etcd_dr.workflows.markers import read_combined_marker
+from etcd_dr.workflows.readiness.signing_advice import signing_advice
 from etcd_dr.workflows.readiness.store_checks import raise_if_log_unreadable
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.lifecycle import check_lifecycle
@@ -179,6 +180,7 @@ def readiness_settings(
         drill_max_age=drill_max_age(target, now=now),
         thresholds=Thresholds().with_overrides(target.health.thresholds),
         keeps_control_plane_files=target.control_plane_files.is_enabled,
+        signing_advice=signing_advice(target),
         mass_deletion_hold=target.mass_deletion.alert_duration,
         reading_max_age=max(_MAX_MISSED_REFRESHES * reading_interval, _MIN_STALE_AGE),
         is_external=target.external_backups is not None,

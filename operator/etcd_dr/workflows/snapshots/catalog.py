@@ -25,7 +25,7 @@ from functools import partial
 from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.copies.catalog import combine_catalogs
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.signatures import SignatureStatus
+from etcd_dr.domain.signatures import SignatureStatus, UncheckedSigning
 from etcd_dr.domain.snapshots.catalog import (
     Catalog,
     RecoveredSnapshot,
@@ -34,9 +34,12 @@ from etcd_dr.domain.snapshots.catalog import (
     VanishedSnapshot,
     expired_external_backups,
 )
+from etcd_dr.domain.snapshots.elapsed import expiry_cutoff
 from etcd_dr.domain.snapshots.manifest import EarlierSnapshot
 from etcd_dr.domain.snapshots.ordering import oldest_first
+from etcd_dr.domain.snapshots.recovery_facts import HISTORY_PROTECTION
 from etcd_dr.domain.snapshots.snapshot import Snapshot, SnapshotLocation
+from etcd_dr.domain.snapshots.unencrypted import distrust_unencrypted
 from etcd_dr.errors import (
     Failure,
     ForeignCluster,
@@ -45,7 +48,7 @@ from etcd_dr.errors import (
     StoreUnreachable,
 )
 from etcd_dr.hints import hint
-from etcd_dr.workflows.archive import Archive, RecordReader, read_unreferenced_snapshots
+from etcd_dr.workflows.archive import Archive, RecordReader, has_been_signed, read_unreferenced_snapshots
 from etcd_dr.workflows.fallback import read_all_stores, report_skipped
 from etcd_dr.workflows.snapshots.access import with_access_checked
 from etcd_dr.workflows.snapshots.folders import (
@@ -125,6 +128,8 @@ def read_catalog(
         if store_errors and not any(entry.manifest for entry in entries):
             raise _with_archive_hint(store_errors[-1], chosen[-1])
         all_snapshots = oldest_first(_check_signatures(records, entries, references), now=now)
+        if not archive.store.signatures.are_required:
+            all_snapshots = _without_signers(archive, all_snapshots, entries)
         snapshots = tuple(snapshot for snapshot in all_snapshots if snapshot.signature.is_acceptable)
         if (
             not newest
@@ -146,7 +151,7 @@ def read_catalog(
         if detects_vanished
         else (),
         recovered=_read_last_recovery(archive) if with_recoveries else None,
-        recoveries=read_recorded_recoveries(records, newest_at=min((snapshots or all_snapshots)[-1].confirmed_at, now))
+        recoveries=read_recorded_recoveries(records, newest_at=min(_elapsed_until(all_snapshots, snapshots), now))
         if all_snapshots and newest is None
         else (),
         is_temporary=archive.is_temporary,
@@ -155,6 +160,11 @@ def read_catalog(
     if checks_access:
         catalog = with_access_checked(archive, catalog)
     return with_hidden_snapshots(archive, catalog, folders) if with_hidden else catalog
+
+
+def _elapsed_until(all_snapshots: tuple[Snapshot, ...], trusted: tuple[Snapshot, ...]) -> datetime:
+    """Return the time of the newest snapshot without any jump of the clock, which must not hide a recovery."""
+    return expiry_cutoff(all_snapshots, (trusted or all_snapshots)[-1], HISTORY_PROTECTION) + HISTORY_PROTECTION
 
 
 def _of_running_cluster(archive: Archive, catalog: Catalog) -> Catalog:
@@ -268,6 +278,24 @@ def _check_signatures(
                 references.add(summary.previous or (), referenced_by=summary.id)
             records.archive.cache.signed[summary.id] = digest, snapshot.signature.key
         yield snapshot
+
+
+def _without_signers(
+    archive: Archive, snapshots: tuple[Snapshot, ...], entries: list[FolderEntry]
+) -> tuple[Snapshot, ...]:
+    """Add the little that is known about the snapshots' origin if no signer is trusted."""
+    if archive.store.signatures.expects_encryption:
+        snapshots = distrust_unencrypted(snapshots)
+    if not snapshots or not (newest := snapshots[-1]).signature.is_acceptable or not has_been_signed(archive):
+        return snapshots
+    manifest = next((entry.manifest for entry in entries if entry.snapshot and entry.snapshot.id == newest.id), None)
+    is_signed = manifest is None or manifest.has_signature or _has_attestation(archive, newest.id)
+    signing = UncheckedSigning.CONTINUES if is_signed else UncheckedSigning.STOPPED
+    return (*snapshots[:-1], replace(newest, signature=replace(newest.signature, signing=signing)))
+
+
+def _has_attestation(archive: Archive, snapshot_id: SnapshotId) -> bool:
+    return archive.size_of(archive.layout.attestation(snapshot_id)) is not None
 
 
 def _read_last_recovery(archive: Archive) -> RecoveredSnapshot | None:

@@ -67,6 +67,11 @@ def read_recorded_recoveries(records: RecordReader, *, newest_at: datetime) -> t
     return tuple(filter(None, records.read_all(partial(_try_read, archive), recent)))
 
 
+def is_last_entry(archive: Archive, key: str) -> bool:
+    """Return whether a journal entry claims to end its recovery. Raises StoreError or ManifestInvalid."""
+    return archive.read(_EntryExcerpt, key, limit_bytes=_MAX_RECORD_BYTES).unverified.kind in _ENDS
+
+
 def _try_read(archive: Archive, recovery_id: str) -> RecordedRecovery | None:
     ended = archive.cache.ended_recoveries
     if recovery_id in ended:

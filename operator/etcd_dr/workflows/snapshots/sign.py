@@ -110,8 +110,13 @@ def _unsigned_removal(archive: Archive, name: str, *, by: str) -> RemovedSnapsho
     )
 
 
-def check_for_signing(snapshot: Snapshot, *, dependencies: VerifyDependencies) -> SigningCandidate:
+def check_for_signing(
+    snapshot: Snapshot, *, dependencies: VerifyDependencies, reads_data: bool = True
+) -> SigningCandidate:
     """Verify a snapshot before signing it. Without a decryption key, check only the ciphertext.
+
+    If `reads_data` is false, the stored verification results are accepted. Every later read still checks the data
+    against the digest in the manifest.
 
     Raises LocalStorageFull, ConfigError or Cancelled.
     """
@@ -119,6 +124,8 @@ def check_for_signing(snapshot: Snapshot, *, dependencies: VerifyDependencies) -
         records = _digest_records(snapshot, dependencies.archive)
     except (StoreError, ManifestInvalid) as error:
         return SigningCandidate(snapshot, problem=str(error))
+    if not reads_data:
+        return SigningCandidate(snapshot, records)
     outcome = verify_snapshot(snapshot, up_to=VerificationLevel.INTACT, dependencies=dependencies, record=False)
     return SigningCandidate(snapshot, records, outcome, _problem(outcome))
 

@@ -18,7 +18,7 @@ from datetime import timedelta
 from etcd_dr.domain.clock_skew import format_time_ago, is_in_future, time_since
 from etcd_dr.domain.copies.lag import MAX_COPY_LAG
 from etcd_dr.domain.findings import Finding, FindingCode, Severity
-from etcd_dr.domain.health.findings import copies, member_files, rule, store
+from etcd_dr.domain.health.findings import copies, member_files, recipients, rule, store
 from etcd_dr.domain.health.findings.rule import Rule, RuleMatch
 from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.members.quorum import QuorumVerdict
@@ -407,7 +407,7 @@ def _peer_urls(snapshot: Snapshot) -> set[str]:
 def _signing_advice(facts: ReadinessFacts) -> str:
     if facts.source is None or facts.source.signature.status is SignatureStatus.NOT_CHECKED:
         return ""
-    return "The result counts only if it is signed. If that machine has no signing key, add --signing-key FILE."
+    return "The result counts only if it is signed. With a separate signing key, add --signing-key FILE."
 
 
 @rule.readiness()
@@ -779,25 +779,31 @@ def verification_level(facts: ReadinessFacts, source: Snapshot) -> Iterator[Rule
     FindingCode(
         "signature.not_asked",
         "info",
-        "No trusted signer is configured, so etcd-dr does not check who wrote a snapshot.",
-        "See `etcd-dr docs sign-snapshots`.",
-    )
+        "The snapshots are signed, but the command trusts no signer, so it does not check who wrote a snapshot.",
+        "Specify your key with `--identity`. See `etcd-dr docs sign-snapshots`.",
+    ),
+    FindingCode(
+        "signature.off",
+        "info",
+        "The snapshots are not signed, so anyone with write access to the store can forge one.",
+        "Run the command that the operator's `etcd-dr status` prints. See `etcd-dr docs sign-snapshots`.",
+    ),
 )
 def no_trusted_signer(facts: ReadinessFacts) -> Iterator[RuleMatch]:
-    if facts.source is not None and facts.source.signature.status is SignatureStatus.NOT_CHECKED:
-        next_step = hint(
-            "Generate a signing key, then add its public key to trust.signers:",
-            ShellCommand("etcd-dr config keygen --signing --to signing.key"),
-        )
-        if facts.catalog.has_unchecked_signatures:
-            next_step = (
-                "The snapshots are already signed. Add the signer's public key to trust.signers, or specify it with "
-                "--signer FILE."
-            )
+    if facts.source is None or facts.source.signature.status is not SignatureStatus.NOT_CHECKED:
+        return
+    if facts.catalog.has_unchecked_signatures:
         yield RuleMatch(
-            "no trusted signer is configured (trust.signers), so anyone with write access to the store can add a "
-            "forged snapshot that a recovery would restore",
-            next_step,
+            "the snapshots are signed, but this command does not check the signatures",
+            "Specify your key with --identity FILE. For a separate signing key, add its public key to trust.signers, "
+            "or specify it with --signer FILE.",
+        )
+    else:
+        yield RuleMatch(
+            "the snapshots are not signed, so anyone with write access to the store can forge one that a recovery "
+            "would restore",
+            facts.settings.signing_advice,
+            code="signature.off",
         )
 
 
@@ -850,6 +856,7 @@ ORDERED_RULES: tuple[Rule, ...] = (
     untested_restore,
     untested_key,
     unavailable_keys,
+    recipients.unknown_recipients,
     server_token,
     stored_files,
     regressions,
