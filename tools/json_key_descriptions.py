@@ -456,15 +456,16 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
             "the number of discarded revisions, or null if it is unknown; never a lower bound"
         ),
         "report.safety_copies": (
-            "the path of each node's old data on the machine that ran the recovery; `warnings` explains a missing copy"
+            "the path of each node's old data on the machine that ran the recovery. Without a key, only wiped nodes have "
+            "a copy. `warnings` explains any other missing copy"
         ),
         "report.safety_snapshot": (
             "the `snapshot_id` and `revision` of the snapshot that contains the discarded writes; empty if none was "
             "taken"
         ),
         "unencrypted_copies": (
-            "the `path`, `size_bytes` and `recovery_id` of each copy of etcd's data that this cluster's recoveries "
-            "have left on this machine"
+            "the `path`, `size_bytes` and `recovery_id` of each unencrypted copy of etcd's data that this cluster's "
+            "recoveries have left on this machine"
         ),
     },
     "recover status": {

@@ -43,7 +43,9 @@ Reassess = Callable[[RecoveryChoice], PlanningResult]
 MAX_LINES = 50
 MAX_NEXT_STEP_LINES = 10
 _WAIT_NOTICE = re.compile(r"^still waiting.*\n", re.MULTILINE)
-_SAFETY_COPIES = re.compile(r"^(?:Copying the old data of |Unencrypted copies of |  rm -r -- ).*\n?", re.MULTILINE)
+_SAFETY_COPIES = re.compile(
+    r"^(?:Copying the old data of |(?:Une|E)ncrypted copies of |  rm -r -- ).*\n?", re.MULTILINE
+)
 _MAX_SAFETY_COPY_LINES = 4
 
 WITH_METHOD_LIST = 56

@@ -5,17 +5,20 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import signal
 import stat
 import subprocess
 import sys
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
 from etcd_dr import linux
+from etcd_dr.adapters.journal import LocalWorkDirectories
 from etcd_dr.adapters.local_files import AtomicFileSink
+from etcd_dr.adapters.processes import command_line, command_lines
 from etcd_dr.adapters.scratch import DirectoryScratch, LocalScratchDirectories, MemoryScratch
 from etcd_dr.errors import FileExists, FileUnreadable, LocalStorageFull, UsageError
 from etcd_dr.ports.files import ScratchSpace
@@ -34,11 +37,10 @@ def space(request: pytest.FixtureRequest, tmp_path: Path) -> ScratchSpace:
 
 
 def test_appended_data_is_immediately_readable_by_offset_or_path(space: ScratchSpace) -> None:
-    """Scratch files are independent of each other, and a sweep can run at any time."""
+    """Scratch files are independent of each other."""
     with space.create(expected_bytes=10) as scratch, space.create(expected_bytes=1) as other:
         scratch.append(b"hello ")
         other.append(b"2")
-        assert space.sweep() == ()
         scratch.append(bytearray(b"world"))
 
         assert [scratch.read_at(*byte_range) for byte_range in ((0, 5), (6, 100), (11, 100))] == [
@@ -63,7 +65,8 @@ def test_scratch_space_is_private_and_is_not_swept_while_in_use(tmp_path: Path) 
         DirectoryScratch(tmp_path).create(expected_bytes=1) as file,
         LocalScratchDirectories(tmp_path).open(expected_bytes=1) as directory,
     ):
-        assert LocalScratchDirectories(tmp_path).sweep() == ()
+        create_scratch_file(tmp_path, 1)
+
         assert [stat.S_IMODE(path.stat().st_mode) for path in (file.path, directory)] == [0o600, 0o700]
 
 
@@ -92,45 +95,103 @@ def test_reports_a_missing_scratch_directory(tmp_path: Path, create: Callable[[P
     """An unmounted volume must not be treated as an empty directory."""
     with pytest.raises(FileUnreadable):
         create(tmp_path / "missing", 1)
-    with pytest.raises(FileUnreadable):
-        DirectoryScratch(tmp_path / "missing").sweep()
 
     assert list(tmp_path.iterdir()) == []
 
 
-HOLD_SCRATCH_SCRIPT = """
-import sys, pathlib, etcd_dr.adapters.scratch as files
+RECOVERY_ID = "20260820T040100Z-000000000001"
+IMPORTS = """
+import contextlib, os, pathlib, sys
+from etcd_dr.adapters import journal, local_files, scratch, temporary_stores
 parent = pathlib.Path(sys.argv[1])
-with files.DirectoryScratch(parent).create(expected_bytes=1) as file:
-    with files.LocalScratchDirectories(parent).open(expected_bytes=1) as directory:
-        (directory / "database").touch()
-        print(file.path.name, directory.name, flush=True)
-        sys.stdin.read()
+stack = contextlib.ExitStack()
+enter = stack.enter_context
 """
+SCRATCH_FILE = "enter(scratch.DirectoryScratch(parent).create(expected_bytes=1)).append(b'secret')"
+PARTIAL_FILE = "part = local_files.AtomicFileSink().begin_file(parent / 'db', overwrite=False); part.write(b'secret')"
+DIRECTORY = "(enter(scratch.LocalScratchDirectories(parent).open(expected_bytes=1)) / 'db').touch()"
+WORKSPACE = f"""
+workspaces = journal.LocalWorkDirectories(parent)
+discard = workspaces.discard_later({RECOVERY_ID!r})
+enter(workspaces.acquire({RECOVERY_ID!r})).path('source', 'snapshot.db').touch()
+"""
+IMPORTED_BACKUP = """
+stores = temporary_stores.TemporaryStoreDirectories(parent)
+(stores.rename(enter(stores.create()), 'snapshot-1') / 'data').touch()
+enter(stores.guard('snapshot-1', recoveries=parent))
+"""
+AS_ON_NFS = "os.O_TMPFILE = os.O_DIRECTORY\n"
 
 
-def test_sweep_removes_only_the_scratch_space_of_a_killed_process(tmp_path: Path) -> None:
-    """The lock is released when the process exits. The parent is often /tmp, so the sweep must not follow symlinks."""
-    for name in (
-        "etcd-dr-scratch-",
-        "etcd-dr-scratch-0123456789abcdeg",
-        "my-etcd-dr-scratch-0123456789abcdef",
-        "victim",
-    ):
-        (tmp_path / name).touch()
-    (tmp_path / "etcd-dr-scratch-0123456789abcdef").symlink_to(tmp_path / "victim")
-    (tmp_path / "etcd-dr-room-unrelated").mkdir()
-    unrelated = set(tmp_path.iterdir())
-    sweepers = (DirectoryScratch(tmp_path), LocalScratchDirectories(tmp_path))
+@contextlib.contextmanager
+def run_until_killed(code: str, parent: Path) -> Iterator[None]:
+    """Run `code` in a new process group. After the block, kill the group, and wait for its reapers."""
+    script = f"{IMPORTS}{code}\nprint(flush=True); sys.stdin.read()"
     with subprocess.Popen(
-        [sys.executable, "-c", HOLD_SCRATCH_SCRIPT, tmp_path], stdout=subprocess.PIPE, stdin=subprocess.PIPE
+        [sys.executable, "-c", script, parent], stdout=subprocess.PIPE, stdin=subprocess.PIPE, start_new_session=True
     ) as child:
-        file, directory = child.stdout.readline().decode().split()
-        assert [sweeper.sweep() for sweeper in sweepers] == [(), ()]
-        child.kill()
+        assert child.stdout.readline()
+        reapers = [pid for pid, command in command_lines() if command[0] == "/bin/sh" and str(parent) in str(command)]
+        yield
+        os.killpg(child.pid, signal.SIGKILL)
+    while any(map(command_line, reapers)):
+        time.sleep(0.02)
 
-    assert [sweeper.sweep() for sweeper in sweepers] == [(file,), (directory,)]
-    assert set(tmp_path.iterdir()) == unrelated
+
+@pytest.mark.parametrize("code", [SCRATCH_FILE, AS_ON_NFS + SCRATCH_FILE, PARTIAL_FILE])
+def test_temporary_files_have_no_name(tmp_path: Path, code: str) -> None:
+    with run_until_killed(code, tmp_path):
+        assert list(tmp_path.iterdir()) == []
+
+
+def test_named_files_are_deleted_if_the_process_is_killed(tmp_path: Path) -> None:
+    with run_until_killed("\n".join([AS_ON_NFS + PARTIAL_FILE, DIRECTORY, WORKSPACE, IMPORTED_BACKUP]), tmp_path):
+        create_scratch_file(tmp_path, 1)
+        assert len(list(tmp_path.iterdir())) == 4
+
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_killed_recovery_keeps_its_files_if_it_has_started(tmp_path: Path) -> None:
+    with run_until_killed(WORKSPACE + IMPORTED_BACKUP, tmp_path):
+        (tmp_path / RECOVERY_ID / "plan.json").write_text('{"snapshot_id": "snapshot-1"}')
+
+    assert (tmp_path / RECOVERY_ID / "work" / "source" / "snapshot.db").exists()
+    assert (tmp_path / "snapshot-1" / "data").exists()
+
+
+def test_dropped_callback_neither_deletes_the_workspace_nor_leaves_a_process(tmp_path: Path) -> None:
+    workspaces = LocalWorkDirectories(tmp_path)
+    with workspaces.acquire(RECOVERY_ID) as workspace:
+        workspaces.discard_later(RECOVERY_ID)
+
+    assert workspace.directory.exists()
+    assert not [command for _, command in command_lines() if str(tmp_path / RECOVERY_ID) in command]
+
+
+@pytest.mark.parametrize("create", [create_scratch_file, create_scratch_directory])
+def test_next_use_removes_only_abandoned_directories(tmp_path: Path, create: Callable[[Path, int], None]) -> None:
+    """No reaper survives a power failure. The parent is often /tmp, so symlinks must not be followed."""
+    for name in ("etcd-dr-room-unrelated", "my-etcd-dr-room-0123456789abcdef", "victim", "victim/file"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "etcd-dr-room-0123456789abcdef").symlink_to(tmp_path / "victim")
+    unrelated = set(tmp_path.rglob("*"))
+    (tmp_path / f"etcd-dr-room-{'0' * 16}" / "drill.etcd").mkdir(parents=True)
+
+    create(tmp_path, 1)
+
+    assert set(tmp_path.rglob("*")) == unrelated
+
+
+def test_readers_find_the_directory_of_a_scratch_file(tmp_path: Path) -> None:
+    with DirectoryScratch(tmp_path).create(expected_bytes=1) as file:
+        assert file.path.parent == tmp_path
+
+
+def test_scratch_file_is_added_to_a_directory_without_a_copy(tmp_path: Path) -> None:
+    directories = LocalScratchDirectories(tmp_path)
+    with directories.open(expected_bytes=1) as directory, DirectoryScratch(tmp_path).create(expected_bytes=1) as file:
+        assert directories.add_file(directory, file.path).samefile(file.path)
 
 
 def test_memory_scratch_enforces_its_limit() -> None:
@@ -154,36 +215,20 @@ def test_reports_a_disk_that_fills_up_during_use(tmp_path: Path) -> None:
 def test_creating_a_directory_survives_a_concurrent_sweep(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A drill sweeps when it starts, possibly just as a snapshot creates the directory for another drill."""
     real_mkdir = os.mkdir
-    swept = list[tuple[str, ...]]()
+    swept = list[bool]()
 
     def mkdir_then_sweep(path: Path, mode: int = 0o777) -> None:
         real_mkdir(path, mode)
         if not swept:
-            swept.append(LocalScratchDirectories(tmp_path).sweep())
+            create_scratch_file(tmp_path, 1)
+            swept.append(not path.exists())
 
     monkeypatch.setattr(os, "mkdir", mkdir_then_sweep)
 
     with LocalScratchDirectories(tmp_path).open(expected_bytes=1) as directory:
         assert directory.is_dir()
 
-    assert len(swept[0]) == 1
-
-
-def test_sweeps_leftovers_if_the_disk_is_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Creating a scratch file for a snapshot also removes the directory of a killed drill."""
-    leftover = tmp_path / f"etcd-dr-room-{'0' * 16}"
-    leftover.mkdir()
-    real = os.statvfs
-
-    def statvfs(parent: Path) -> SimpleNamespace:
-        usage = real(parent)
-        free = 0 if leftover.exists() else usage.f_blocks
-        return SimpleNamespace(f_bavail=free, f_blocks=usage.f_blocks, f_frsize=usage.f_frsize)
-
-    monkeypatch.setattr(os, "statvfs", statvfs)
-
-    with DirectoryScratch(tmp_path).create(expected_bytes=1):
-        assert not leftover.exists()
+    assert swept == [True]
 
 
 def test_added_file_survives_the_deletion_of_its_source(tmp_path: Path) -> None:
@@ -233,6 +278,24 @@ def test_commit_is_atomic_and_does_not_overwrite_a_concurrent_file(files: Atomic
     assert list(tmp_path.iterdir()) == [target]
     assert target.read_bytes() == b"hello world"
     assert stat.S_IMODE(target.stat().st_mode) == 0o600
+
+
+@pytest.mark.parametrize("has_unnamed_files", [True, False])
+@pytest.mark.parametrize("files", [AtomicFileSink(), AtomicFileSink(link=no_hard_links)])
+def test_commit_replaces_a_file_on_request(
+    files: AtomicFileSink, has_unnamed_files: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if not has_unnamed_files:
+        monkeypatch.setattr(os, "O_TMPFILE", os.O_DIRECTORY)
+    target = tmp_path / "snapshot.db"
+    target.write_bytes(b"old")
+    part = files.begin_file(target, overwrite=True)
+    part.write(b"new")
+
+    part.commit()
+
+    assert list(tmp_path.iterdir()) == [target]
+    assert target.read_bytes() == b"new"
 
 
 @pytest.mark.parametrize(

@@ -114,6 +114,14 @@ class FakeDecoder:
         return payload.removesuffix(_END).translate(_INVERTED)
 
 
+def decrypt(body: bytes, identity: str) -> bytes:
+    """Return the contents of a file that is encrypted without compression."""
+    blocks: list[bytes] = []
+    stages = (StageFacts(name="age"),)
+    FakeDecoder((identity,)).decode(iter([body]), blocks.append, stages=stages, subject="", limit_bytes=len(body))
+    return b"".join(blocks)
+
+
 def _decompress(body: bytes, subject: str) -> bytes:
     decompressor = zlib.decompressobj()
     try:

@@ -49,7 +49,6 @@ class FakeScratch:
     def __init__(self, directory: Path, *, capacity_bytes: int | None = None) -> None:
         self.capacity_bytes = capacity_bytes
         self.requested_sizes: list[int] = []
-        self.stale: tuple[str, ...] = ()
         self.disk: DiskSpace | None = None
         self._directory = directory
         self._numbers = count(1)
@@ -73,7 +72,3 @@ class FakeScratch:
             yield scratch
         finally:
             scratch.close()
-
-    def sweep(self) -> tuple[str, ...]:
-        swept, self.stale = self.stale, ()
-        return swept

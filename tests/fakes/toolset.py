@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -18,6 +19,7 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.control_plane_files import ControlPlaneFileRequest
 from etcd_dr.workflows.snapshots.attempt import MemberGuard
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
+from fakes.codec import FakeEncoder
 from fakes.context import fake_context
 from fakes.etcd import FakeCluster
 from fakes.member_probe import FakeMemberProbe
@@ -56,6 +58,9 @@ class FakeToolset:
     login: EtcdLogin | None = None
     available_keys: AvailableKeys = NO_KEYS
     archive_override: Archive | None = None
+
+    def encoder_for(self, recipients: Collection[str]) -> Encoder:
+        return FakeEncoder(compress=False, recipients=tuple(sorted(recipients)))
 
     def with_archive(self, archive: Archive) -> FakeToolset:
         return replace(self, store=archive.store, layout=archive.layout, archive_override=archive)

@@ -7,12 +7,12 @@ import os
 import re
 import signal
 import subprocess
-import tarfile
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+import pyrage
 import pytest
 
 from builders.repetition import repeated_statements
@@ -241,8 +241,18 @@ def test_plan_file_runs_without_prompts_and_the_json_output_matches_the_manual(n
         )
 
 
+@pytest.fixture
+def key(nodes: LocalNodes, tmp_path: Path) -> Path:
+    """An identity, to which `nodes` encrypts from now on."""
+    key = tmp_path / "etcd-dr.key"
+    recipient = nodes.cli("config", "keygen", "--to", key).out.strip()
+    nodes.document["encryption"] = {"recipients": [recipient], "identity_files": [str(key)]}
+    nodes.write()
+    return key
+
+
 def test_script_can_archive_the_safety_copies(
-    nodes: LocalNodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    nodes: LocalNodes, key: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(disk_budget, "_EVICTION_FRACTION", 0)  # This machine's disk may be almost full.
     nodes.stop("m3")
@@ -257,14 +267,19 @@ def test_script_can_archive_the_safety_copies(
     assert list(copies) == ["m3"]
     assert json.loads(saved_report.read_text())["safety_copies"] == copies
     assert nodes.cli("recover", "resume", "-o", "json").document["report"]["safety_copies"] == copies
-    subprocess.run(["tar", "-xf", copies["m3"], "-C", tmp_path / "state"], check=True)
+    identity = next(line for line in key.read_text().splitlines() if line.startswith("AGE-SECRET-KEY-"))
+    archive = pyrage.decrypt(Path(copies["m3"]).read_bytes(), [pyrage.x25519.Identity.from_str(identity)])
+    subprocess.run(["tar", "-xC", tmp_path / "state"], input=archive, check=True)
+    assert run["unencrypted_copies"] == []
     assert Path(f"{tmp_path}/state{data_dir}/member/snap/db").read_bytes() == old_database
 
     Path(copies["m3"]).unlink()
     assert nodes.cli("recover", "resume", run["recovery_id"]).status == 0
-    assert tarfile.is_tarfile(copies["m3"])
+    restored = nodes.cli("restore", copies["m3"], "--allow-data-loss", "--yes")
+    assert restored.status == 0, restored.err
 
 
+@pytest.mark.usefixtures("key")
 def test_interrupted_copy_does_not_fail_the_recovery(nodes: LocalNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     def interrupt(node: ShellNode, write: Write, **options: Any) -> None:
         signal.raise_signal(signal.SIGINT)

@@ -88,4 +88,4 @@ def test_report_counts_the_writes_after_the_plan_was_created(nodes: LocalNodes) 
     report = result["report"]
     assert report["planned_loss"]["revisions"] == 5
     assert report["real_loss_revisions"] == 12
-    assert [copy["path"] for copy in result["unencrypted_copies"]] == list(report["safety_copies"].values())
+    assert result["unencrypted_copies"] == []

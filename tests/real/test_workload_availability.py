@@ -252,7 +252,7 @@ def test_restore_reports_the_workloads_and_a_later_command_checks_again(
             screen = " ".join(terminal.before.split())
         assert terminal.exitstatus == 0
         assert "skipped" in screen
-        assert "Unencrypted copies" in screen
+        assert "Encrypted copies" in screen
 
         # The wait is bounded, and the result is everywhere except in the store.
         monkeypatch.setattr(

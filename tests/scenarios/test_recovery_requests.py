@@ -96,7 +96,7 @@ def test_copies_the_old_data_to_the_state_volume(
     approve_and_reconcile(api, driver)
 
     driver.assert_phase(RequestPhase.COMPLETED)
-    assert sorted(path.name for path in recovery.directory.glob("volume/**/copies/*")) == ["cp1.tar", "cp3.tar"]
+    assert sorted(path.name for path in recovery.directory.glob("volume/**/copies/*")) == ["cp1.tar.age", "cp3.tar.age"]
     assert ["cp2" in warning for warning in driver.details.report.warnings] == [True]
 
 

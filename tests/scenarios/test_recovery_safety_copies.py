@@ -6,19 +6,24 @@ import json
 import shutil
 import tarfile
 from dataclasses import replace
+from io import BytesIO
 from pathlib import Path
 
 import pytest
 
+from builders.environment import ALICE
 from builders.recovery import RecoveryHarness
 from etcd_dr.adapters.journal import LocalWorkDirectories
 from etcd_dr.domain.nodes.report import DiskSpace
 from etcd_dr.domain.recovery.checks.disk_budget import MARGIN_BYTES
 from etcd_dr.domain.recovery.execution.journal import RecoveryState
+from etcd_dr.domain.snapshots.keys import AvailableKeys
 from etcd_dr.errors import NodeFault
 from etcd_dr.hints import hint_commands
 from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome
 from etcd_dr.workflows.recovery.execution.safety_copies import copy_old_data
+from fakes.codec import FakeEncoder, decrypt
+from fakes.toolset import FakeToolset
 
 MIB = 1 << 20
 GIB = 1 << 30
@@ -59,12 +64,32 @@ def test_copies_the_old_data_after_the_recovery_has_finished(
 
     outcome = copy_old_data(finished)
 
-    copies = {name: str(directory / "work" / "copies" / f"{name}.tar") for name in ALL_NODES}
+    copies = {name: str(directory / "work" / "copies" / f"{name}.tar.age") for name in ALL_NODES}
     assert outcome.report.safety_copies == copies
     assert outcome.warnings == finished.warnings
     assert json.loads((directory / "report.json").read_text())["safety_copies"] == copies
-    with tarfile.open(copies["cp1"]) as archive:
+    with tarfile.open(fileobj=BytesIO(decrypt(Path(copies["cp1"]).read_bytes(), ALICE))) as archive:
         assert archive.extractfile("var/lib/etcd/member/snap/db").read() == b"old"
+
+
+def without_recipients(outcome: RecoveryOutcome, *, identities: tuple[str, ...]) -> RecoveryOutcome:
+    assert outcome.ports is not None
+    assert isinstance(outcome.ports.tools, FakeToolset)
+    tools = replace(outcome.ports.tools, encoder=FakeEncoder(), available_keys=AvailableKeys(frozenset(identities)))
+    return replace(outcome, ports=replace(outcome.ports, tools=tools))
+
+
+def test_makes_no_copy_without_a_key(recovery: RecoveryHarness, finished: RecoveryOutcome) -> None:
+    outcome = copy_old_data(without_recipients(finished, identities=()))
+
+    assert outcome == finished
+    assert "export_old_data" not in recovery.node_calls
+
+
+def test_copy_is_encrypted_to_the_identity_if_there_is_no_recipient(finished: RecoveryOutcome) -> None:
+    outcome = copy_old_data(without_recipients(finished, identities=("age1bob",)))
+
+    assert b"old" in decrypt(Path(outcome.report.safety_copies["cp1"]).read_bytes(), "age1bob")
 
 
 def test_node_without_old_data_has_no_copy(recovery: RecoveryHarness) -> None:
@@ -95,7 +120,7 @@ def test_failed_copy_is_reported_and_can_be_repeated(
     assert "cp2" in warning
     assert "I/O error" in warning
     assert list(hint_commands(warning)) == [f"etcd-dr recover resume {outcome.plan.recovery_id}"]
-    assert sorted(file.name for file in (directory / "work" / "copies").iterdir()) == ["cp1.tar", "cp3.tar"]
+    assert sorted(file.name for file in (directory / "work" / "copies").iterdir()) == ["cp1.tar.age", "cp3.tar.age"]
 
     repeated = copy_old_data(recovery.resume(), is_retry=True)
 
@@ -165,11 +190,11 @@ def test_copy_that_outgrows_the_space_is_stopped_and_deleted(
     """The plan knows the size of the database, but not that of the WAL."""
     node = recovery.control_plane.node("cp1")
     recovery_id = finished.plan.recovery_id
-    node.aside[recovery_id] = replace(node.aside[recovery_id], files={"member/wal/0.wal": bytes(2 * MIB)})
+    node.aside[recovery_id] = replace(node.aside[recovery_id], files={"member/wal/0.wal": bytes(5 * MIB)})
     reserved_bytes = MARGIN_BYTES + finished.plan.steps[0].local_bytes_needed
     disk = DiskSpace(reserved_bytes + MIB, 100 * GIB, filesystem_id="laptop:1")
 
     outcome = copy_old_data(with_state_on(disk, finished))
 
     assert set(outcome.report.safety_copies) == {"cp2", "cp3"}
-    assert sorted(file.name for file in (directory / "work" / "copies").iterdir()) == ["cp2.tar", "cp3.tar"]
+    assert sorted(file.name for file in (directory / "work" / "copies").iterdir()) == ["cp2.tar.age", "cp3.tar.age"]

@@ -345,12 +345,3 @@ def test_keeps_the_data_if_writing_the_manifest_times_out(env: FakeEnvironment) 
 
     assert env.catalog.snapshots == ()
     assert [entry.object_count for entry in env.catalog.uncommitted] == [4]
-
-
-def test_leftovers_of_killed_processes_are_swept_first(env: FakeEnvironment) -> None:
-    """A scratch file contains an unencrypted database."""
-    env.scratch.stale = ("etcd-dr-scratch-0123456789abcdef",)
-
-    env.take_snapshot()
-
-    assert env.events.names[0] == "scratch.swept"

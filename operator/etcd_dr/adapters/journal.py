@@ -16,7 +16,9 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import os
+import shlex
 import shutil
+import tarfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
@@ -26,6 +28,8 @@ from etcd_dr.adapters import local_files
 from etcd_dr.adapters.early_copies import copy_while_writing
 from etcd_dr.adapters.local_disks import read_disk_space
 from etcd_dr.adapters.local_files import AtomicFileSink, make_directory, write_atomically, write_if_absent
+from etcd_dr.adapters.ownership import inherit_owner
+from etcd_dr.adapters.reaper import Reaper
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.nodes.report import DiskSpace
 from etcd_dr.domain.records import canonical_json
@@ -66,7 +70,7 @@ class DirectoryJournal:
         folder = _recovery_directory(self._root, plan.recovery_id)
         self._write_once(folder / "plan.json", canonical_json(plan), description="a different plan")
         with _translate_os_errors(folder):
-            make_directory(folder / "journal")
+            make_directory(folder / "journal", on_created=inherit_owner)
 
     def append(self, entry: JournalEntry) -> None:
         path = _recovery_directory(self._root, entry.recovery_id) / "journal" / entry_name(entry.number)
@@ -100,14 +104,16 @@ class DirectoryJournal:
             raise UsageError("invalid report name", subject=name[:80])
         folder = _recovery_directory(self._root, recovery_id)
         with _translate_os_errors(folder):
-            make_directory(folder)
+            make_directory(folder, on_created=inherit_owner)
             write_atomically(folder / name, body)
+            inherit_owner(folder / name)
 
     @staticmethod
     def _write_once(path: Path, body: bytes, *, description: str) -> None:
         with _translate_os_errors(path.parent):
-            make_directory(path.parent)
+            make_directory(path.parent, on_created=inherit_owner)
             is_new = write_if_absent(path, body)
+            inherit_owner(path)
         if not is_new and _read(path) != body:
             raise Busy(
                 f"{description} already exists because another process is running this recovery",
@@ -143,12 +149,33 @@ def _digest(path: Path) -> Digest:
         return Digest.of_sha256(hashlib.file_digest(file, "sha256").digest())
 
 
+def _read_blocks(path: Path) -> Iterator[bytes]:
+    with path.open("rb") as file:
+        while block := file.read(_BLOCK_BYTES):
+            yield block
+
+
+def _archive_member_files(directory: Path) -> Iterator[bytes]:
+    """Yield a tar archive. `TarFile` can only push its output, but an encoder pulls its input."""
+    for file in sorted(path for path in directory.rglob("*") if path.is_file()):
+        status = file.stat()
+        entry = tarfile.TarInfo(f"member/{file.relative_to(directory)}")
+        entry.size = status.st_size
+        entry.mtime = int(status.st_mtime)
+        entry.mode = 0o600
+        yield entry.tobuf(tarfile.GNU_FORMAT)
+        yield from _read_blocks(file)
+        if padding_bytes := -entry.size % tarfile.BLOCKSIZE:
+            yield bytes(padding_bytes)
+    yield bytes(2 * tarfile.BLOCKSIZE)
+
+
 class LocalWorkDirectory:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
 
     def open_download(self, *, early_copies: Sequence[Path]) -> AbstractContextManager[FileSink]:
-        return copy_while_writing(AtomicFileSink(is_durable=False), early_copies)
+        return copy_while_writing(AtomicFileSink(is_durable=False, keeps_reserve=False), early_copies)
 
     def path(self, *names: str) -> Path:
         path = self.directory.joinpath(*names)
@@ -206,6 +233,10 @@ class LocalWorkDirectory:
         with _translate_os_errors(path):
             return tuple(sorted(entry.name for entry in path.iterdir())) if path.is_dir() else ()
 
+    def read_as_stream(self, path: Path) -> Iterator[bytes]:
+        with _translate_os_errors(path):
+            yield from _archive_member_files(path) if path.is_dir() else _read_blocks(path)
+
     def discard(self, path: Path) -> None:
         checked_path = self.path(str(path.relative_to(self.directory)))
         with _translate_os_errors(checked_path):
@@ -236,6 +267,16 @@ class LocalWorkDirectories:
     def disk_space_at(self, directory: Path) -> DiskSpace | None:
         return read_disk_space(directory)
 
+    def discard_later(self, recovery_id: str) -> Callable[[], None]:
+        directory = _recovery_directory(self._root, recovery_id).absolute()
+        reaper = Reaper(directory, unless=shlex.join(["test", "-e", str(directory / "plan.json")]))
+
+        def discard() -> None:
+            with reaper:
+                self.discard(recovery_id)
+
+        return discard
+
     def discard(self, recovery_id: str) -> None:
         directory = _recovery_directory(self._root, recovery_id)
         shutil.rmtree(directory / "work", ignore_errors=True)
@@ -246,7 +287,8 @@ class LocalWorkDirectories:
     def acquire(self, recovery_id: str) -> Iterator[LocalWorkDirectory]:
         directory = _recovery_directory(self._root, recovery_id) / "work"
         with _translate_os_errors(directory):
-            make_directory(directory)
+            make_directory(directory.parent, on_created=inherit_owner)
+            make_directory(directory)  # The data in it is not for the owner of a shared state directory.
             descriptor = os.open(directory / ".held", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             try:

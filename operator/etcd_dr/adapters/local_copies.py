@@ -1,4 +1,4 @@
-"""Finds the unencrypted copies of etcd's data that recoveries have left on this machine.
+"""Finds the copies of etcd's data that recoveries have left on this machine.
 
 Recoveries keep such data only in `<recoveries>/<recovery ID>/work/`, so this module scans those directories. The
 recovery journal is not a reliable source, because a resumed recovery may have created its copies on another machine,
@@ -12,17 +12,23 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from etcd_dr.domain.recovery.reporting.report import ENCRYPTED_SUFFIX
+
 _LOCK_FILE = ".held"
 
 
 @dataclass(frozen=True, slots=True)
 class LocalCopy:
-    """A file or directory with unencrypted etcd data. `directory` is the work directory that contains it."""
+    """A file or directory with etcd data. `directory` is the work directory that contains it."""
 
     path: Path
     size_bytes: int
     recovery_id: str
     directory: Path
+
+    @property
+    def is_encrypted(self) -> bool:
+        return self.path.suffix == ENCRYPTED_SUFFIX
 
 
 def find_local_copies(recoveries: Path) -> list[LocalCopy]:

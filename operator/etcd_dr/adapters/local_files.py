@@ -1,7 +1,8 @@
 """Atomic file writes on the local machine.
 
 The files can contain unencrypted databases, so files are created with mode 0600 and directories with mode 0700. Output
-is written to a temporary file in the destination directory, synced, and then linked or renamed into place.
+is written to a temporary file in the destination directory, synced, and then linked or renamed into place. The temporary
+files of a `FileSink` have no name, so a killed process leaves no part of a database behind.
 """
 
 from __future__ import annotations
@@ -11,9 +12,11 @@ import os
 import secrets
 import shlex
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from pathlib import Path
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path, PosixPath
 
+from etcd_dr.adapters.disk_reserve import require_reserve, reserve_bytes
+from etcd_dr.adapters.reaper import Reaper
 from etcd_dr.concurrency import start_task
 from etcd_dr.errors import EtcdDrError, FileExists, FileUnreadable, LocalStorageFull, UsageError
 from etcd_dr.hints import ShellCommand, hint
@@ -21,7 +24,6 @@ from etcd_dr.input_files import read_input_file
 from etcd_dr.linux import copy_file_range, memfd_create
 
 _NO_SPACE_ERRNOS = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.ENOMEM}
-_NO_HARD_LINKS = {errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK}
 _DESTINATION_FULL_HINT = "Free disk space, or choose another location for the file."
 _COPY_CHUNK_BYTES = 16 << 20
 _FLUSH_INTERVAL_BYTES = 256 << 20
@@ -96,16 +98,17 @@ def check_disk_space(directory: Path, needed_bytes: int, *, purpose: str, next_s
         )
 
 
-def make_directory(directory: Path) -> None:
-    """Create a directory and its parents durably."""
+def make_directory(directory: Path, *, on_created: Callable[[Path], None] = lambda _: None) -> None:
+    """Create a directory and its parents durably, and call `on_created` for each new one."""
     if directory.exists():
         # The process that created it may have been killed before the sync. Errors are ignored, because the parent can
         # be unreadable or on a read-only file system.
         with suppress(OSError):
             sync_directory(directory.parent)
         return
-    make_directory(directory.parent)
+    make_directory(directory.parent, on_created=on_created)
     directory.mkdir(mode=0o700, exist_ok=True)
+    on_created(directory)
     sync_directory(directory.parent)
 
 
@@ -151,6 +154,37 @@ def memory_file(body: bytes) -> Iterator[int]:
         os.close(descriptor)
 
 
+class DescriptorPath(PosixPath):
+    """The path with which this process can open an unnamed file. It is not valid in other programs."""
+
+    @classmethod
+    def of(cls, descriptor: int) -> Path:
+        return cls(f"/proc/self/fd/{descriptor}")
+
+    @property
+    def parent(self) -> Path:  # type: ignore[override]
+        """The directory in which the file was created. Readers create their temporary files next to a database."""
+        return Path(os.path.realpath(self)).parent
+
+
+def open_unnamed_file(directory: Path) -> int | None:
+    """Create a file that `link_file` can give a name later. Returns None if the file system cannot, such as NFS."""
+    try:
+        return os.open(directory, os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, 0o600)
+    except OSError:  # The caller's fallback reports any other problem with the directory.
+        return None
+
+
+def link_file(file: Path, link: Path) -> None:
+    """Create a hard link, also to an unnamed file. Raises FileExistsError if `link` exists."""
+    directory = os.open(link.parent, os.O_PATH | os.O_CLOEXEC)
+    try:
+        # Without a directory descriptor, Python before 3.13 calls link(2), which does not follow the links in /proc.
+        os.link(file, link.name, dst_dir_fd=directory, follow_symlinks=True)
+    finally:
+        os.close(directory)
+
+
 def write_if_absent(path: Path, body: bytes) -> bool:
     """Create a file atomically and durably. Returns False if the file already exists.
 
@@ -186,8 +220,12 @@ def _write_temp_file(path: Path, body: bytes) -> Path:
     return part
 
 
+def _temp_name(path: Path) -> Path:
+    return path.with_name(f".{path.name[:200]}.part-{secrets.token_hex(4)}")
+
+
 def _open_temp_file(path: Path) -> tuple[int, Path]:
-    part = path.with_name(f".{path.name[:200]}.part-{secrets.token_hex(4)}")
+    part = _temp_name(path)
     return os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), part
 
 
@@ -208,7 +246,10 @@ class AtomicFileSink:
     Set `is_durable` to False to skip fsync for files that are verified before reuse.
     """
 
-    def __init__(self, *, link: Callable[[Path, Path], None] = os.link, is_durable: bool = True) -> None:
+    def __init__(
+        self, *, link: Callable[[Path, Path], None] = link_file, is_durable: bool = True, keeps_reserve: bool = True
+    ) -> None:
+        self._keeps_reserve = keeps_reserve
         self._link = link
         self._is_durable = is_durable
 
@@ -229,20 +270,40 @@ class AtomicFileSink:
             )
         if not overwrite and os.path.lexists(destination):
             raise _already_exists_error(destination)
+        if self._keeps_reserve:
+            expected_bytes += reserve_bytes(destination.parent, expected_bytes)
         check_disk_space(destination.parent, expected_bytes, purpose="the file", next_step=_DESTINATION_FULL_HINT)
-        return AtomicFileWriter(destination, overwrite=overwrite, link=self._link, is_durable=self._is_durable)
+        return AtomicFileWriter(
+            destination,
+            overwrite=overwrite,
+            link=self._link,
+            is_durable=self._is_durable,
+            keeps_reserve=self._keeps_reserve,
+        )
 
 
 class AtomicFileWriter:
     """A `PartialFile` that is moved to its destination on commit."""
 
     def __init__(
-        self, destination: Path, *, overwrite: bool, link: Callable[[Path, Path], None], is_durable: bool
+        self,
+        destination: Path,
+        *,
+        overwrite: bool,
+        link: Callable[[Path, Path], None],
+        is_durable: bool,
+        keeps_reserve: bool,
     ) -> None:
-        self._descriptor: int | None
-        with translate_file_errors(destination.parent, next_step=_DESTINATION_FULL_HINT):
-            self._descriptor, self._temp_path = _open_temp_file(destination)
+        self._keeps_reserve = keeps_reserve
+        self._cleanup = ExitStack()
         self._destination = destination
+        self._descriptor = open_unnamed_file(destination.parent)
+        if self._descriptor is not None:
+            self._temp_path = DescriptorPath.of(self._descriptor)
+        else:
+            with translate_file_errors(destination.parent, next_step=_DESTINATION_FULL_HINT):
+                self._descriptor, path = _open_temp_file(destination)
+            self._use_named_file(path)
         self._overwrite = overwrite
         self._link = link
         self._is_durable = is_durable
@@ -254,6 +315,8 @@ class AtomicFileWriter:
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         with translate_file_errors(self._destination.parent, next_step=_DESTINATION_FULL_HINT):
+            if self._keeps_reserve:
+                require_reserve(self._open_descriptor(), len(data))
             write_all(self._open_descriptor(), data)
         self._unflushed_bytes += len(data)
         if self._unflushed_bytes >= _FLUSH_INTERVAL_BYTES:
@@ -276,13 +339,18 @@ class AtomicFileWriter:
                 os.fsync(self._open_descriptor())
             self._move_into_place()
             if self._is_durable:
+                os.fsync(self._open_descriptor())  # for the link count
                 sync_directory(self._destination.parent)
         self._close()
         return self._destination
 
     def abort(self) -> None:
         self._close()
-        self._temp_path.unlink(missing_ok=True)
+
+    def _use_named_file(self, path: Path) -> None:
+        self._temp_path = path
+        self._cleanup.enter_context(Reaper(path))
+        self._cleanup.callback(path.unlink, missing_ok=True)
 
     def _open_descriptor(self) -> int:
         if self._descriptor is None:
@@ -290,27 +358,34 @@ class AtomicFileWriter:
         return self._descriptor
 
     def _move_into_place(self) -> None:
-        if self._overwrite:
-            self._temp_path.replace(self._destination)
-            return
         try:
             self._link(self._temp_path, self._destination)  # unlike rename, link fails if the destination exists
         except FileExistsError as error:
-            raise _already_exists_error(self._destination) from error
+            if not self._overwrite:
+                raise _already_exists_error(self._destination) from error
+            self._rename_into_place()
         except OSError as error:
-            if error.errno not in _NO_HARD_LINKS:
+            if error.errno in _NO_SPACE_ERRNOS:
                 raise
             # Fall back to a non-atomic check on file systems without hard links, such as those on USB drives.
-            if self._destination.exists():
+            if not self._overwrite and self._destination.exists():
                 raise _already_exists_error(self._destination) from error
-            self._temp_path.rename(self._destination)
-        else:
-            self._temp_path.unlink()
+            self._rename_into_place()
+
+    def _rename_into_place(self) -> None:
+        if isinstance(unnamed := self._temp_path, DescriptorPath):
+            self._use_named_file(_temp_name(self._destination))
+            try:
+                self._link(unnamed, self._temp_path)
+            except OSError:  # A file system can support unnamed files, but no hard links.
+                copy_file(unnamed, self._temp_path, check=lambda: None)
+        self._temp_path.replace(self._destination)
 
     def _close(self) -> None:
         if self._descriptor is not None:
             os.close(self._descriptor)
         self._descriptor = None
+        self._cleanup.close()
 
 
 def _flush(descriptor: int) -> None:

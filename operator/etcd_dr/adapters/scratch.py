@@ -8,20 +8,25 @@ import re
 import secrets
 import shlex
 import shutil
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from functools import partial
 from pathlib import Path
 
+from etcd_dr.adapters.disk_reserve import require_reserve, reserve_bytes
 from etcd_dr.adapters.local_disks import read_disk_space
 from etcd_dr.adapters.local_files import (
+    DescriptorPath,
     check_disk_space,
     clear_file,
     format_megabytes,
+    link_file,
+    open_unnamed_file,
     translate_disk_full,
     translate_file_errors,
     write_all,
 )
+from etcd_dr.adapters.reaper import Reaper
 from etcd_dr.domain.nodes.report import DiskSpace
 from etcd_dr.errors import LocalStorageFull
 from etcd_dr.hints import ShellCommand, hint
@@ -33,20 +38,21 @@ SCRATCH_FULL_HINT = (
 )
 _MARGIN_BYTES = 64 << 20
 _GROWTH_ALLOWANCE = 0.05  # the database may have grown since its size was queried
+_DIRECTORY_PREFIX = "etcd-dr-room-"
+_DIRECTORY_NAME = re.compile(rf"{_DIRECTORY_PREFIX}[0-9a-f]{{16}}")
 
 
-class _SharedScratchArea:
-    """Base class for temporary files and directories in a location that several processes may share.
+class _ScratchArea:
+    """A location that several processes may share.
 
-    Each file or directory is locked with flock while it is in use. The kernel releases the lock when the process exits,
-    so any unlocked entry has been abandoned. Locks are used instead of process IDs, because process IDs are not
-    meaningful across containers. If disk space is low, all abandoned entries are removed immediately.
+    A directory is locked with flock while it is in use. The kernel releases the lock when the process exits, so an
+    unlocked directory has been abandoned, and its `Reaper` has been killed too. Locks are used instead of process IDs,
+    because process IDs are not meaningful across containers.
     """
 
-    kind: str
-
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *, keeps_reserve: bool = True) -> None:
         self._directory = directory
+        self._keeps_reserve = keeps_reserve
         self.location = str(directory)
 
     @property
@@ -58,114 +64,95 @@ class _SharedScratchArea:
             SCRATCH_FULL_HINT,
         )
 
-    def sweep(self) -> tuple[str, ...]:
-        return self._sweep(self.kind)
-
-    def _sweep(self, kinds: str) -> tuple[str, ...]:
-        pattern = re.compile(rf"etcd-dr-({kinds})-[0-9a-f]{{16}}", re.ASCII)
-        with translate_file_errors(self._directory, next_step=self._disk_full_hint):
-            names = sorted(entry.name for entry in os.scandir(self._directory) if pattern.fullmatch(entry.name))
-        return tuple(name for name in names if self._remove_if_unused(self._directory / name))
-
-    def _create_entry(self, path: Path) -> int:
-        """Create the temporary file or directory at `path`, and return its file descriptor.
-
-        Raises FileNotFoundError if another process removes the path before this method can open it.
-        """
-        raise NotImplementedError
-
-    def _create_locked_entry(self, needed_bytes: int, *, purpose: str) -> tuple[int, Path]:
-        check_space = partial(
-            check_disk_space,
-            self._directory,
-            needed_bytes + _MARGIN_BYTES,
-            purpose=purpose,
-            next_step=self._disk_full_hint,
-        )
-        try:
-            check_space()
-        except LocalStorageFull:
-            if not self._sweep("room|scratch"):
-                raise
-            check_space()
-        while True:
-            path = self._directory / f"etcd-dr-{self.kind}-{secrets.token_hex(8)}"
-            with translate_file_errors(self._directory, next_step=self._disk_full_hint):
-                try:
-                    descriptor = self._create_entry(path)
-                except FileNotFoundError:
-                    if self._directory.is_dir():
-                        continue
-                    raise
-            fcntl.flock(descriptor, fcntl.LOCK_EX)
-            if path.exists():
-                return descriptor, path
-            os.close(descriptor)  # another process removed the entry before it was locked
-
-    @staticmethod
-    def _remove_if_unused(path: Path) -> bool:
+    def _make_space(self, needed_bytes: int, *, purpose: str) -> None:
+        """Remove the abandoned directories, then check the free space."""
         with suppress(OSError):
-            is_directory = path.is_dir()
-            access = os.O_RDONLY if is_directory else os.O_RDWR  # NFS locks only files that are open for writing
-            descriptor = os.open(path, access | os.O_CLOEXEC | os.O_NOFOLLOW)
-            try:
-                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                if is_directory:
-                    shutil.rmtree(path)
-                else:
-                    path.unlink()
-            finally:
-                os.close(descriptor)
-            return True
-        return False
+            for name in filter(_DIRECTORY_NAME.fullmatch, os.listdir(self._directory)):  # noqa: PTH208 - names only
+                _remove_if_unused(self._directory / name)
+        reserved_bytes = reserve_bytes(self._directory, needed_bytes) if self._keeps_reserve else 0
+        needed_bytes += max(_MARGIN_BYTES, reserved_bytes)
+        check_disk_space(self._directory, needed_bytes, purpose=purpose, next_step=self._disk_full_hint)
 
 
-class LocalScratchDirectories(_SharedScratchArea):
-    kind = "room"  # must not change, so that directories left by earlier releases are still cleaned up
+def _open_directory(path: Path) -> int:
+    return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
 
+
+def _remove_if_unused(path: Path) -> None:
+    with suppress(OSError):
+        descriptor = _open_directory(path)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            shutil.rmtree(path)
+        finally:
+            os.close(descriptor)
+
+
+class LocalScratchDirectories(_ScratchArea):
     @contextmanager
     def open(self, *, expected_bytes: int) -> Iterator[Path]:
-        descriptor, directory = self._create_locked_entry(expected_bytes, purpose="temporary files")
-        try:
-            with translate_disk_full(self._directory, next_step=self._disk_full_hint):
-                yield directory
-        finally:
-            shutil.rmtree(directory, ignore_errors=True)
-            os.close(descriptor)
+        self._make_space(expected_bytes, purpose="temporary files")
+        with translate_file_errors(self._directory, next_step=self._disk_full_hint):
+            descriptor, directory = self._create_locked_directory()
+        with Reaper(directory):
+            try:
+                with translate_disk_full(self._directory, next_step=self._disk_full_hint):
+                    yield directory
+            finally:
+                shutil.rmtree(directory, ignore_errors=True)
+                os.close(descriptor)
 
     def add_file(self, directory: Path, file: Path) -> Path:
         added = directory / "added"
         with translate_file_errors(directory, next_step=self._disk_full_hint):
             try:
-                os.link(file, added)
+                link_file(file, added)
             except OSError:  # the file is on another file system, or hard links are unsupported
                 shutil.copyfile(file, added)
                 added.chmod(0o600)
         return added
 
-    def _create_entry(self, path: Path) -> int:
-        path.mkdir(mode=0o700)
-        return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    def _create_locked_directory(self) -> tuple[int, Path]:
+        """Start again if another process removes the directory before it is locked."""
+        while True:
+            path = self._directory / f"{_DIRECTORY_PREFIX}{secrets.token_hex(8)}"
+            path.mkdir(mode=0o700)
+            with suppress(FileNotFoundError):
+                descriptor = _open_directory(path)
+                fcntl.flock(descriptor, fcntl.LOCK_EX)
+                if path.exists():
+                    return descriptor, path
+                os.close(descriptor)
 
 
-class DirectoryScratch(_SharedScratchArea):
-    kind = "scratch"
+class DirectoryScratch(_ScratchArea):
+    """A `ScratchSpace` whose files have no name, so that the kernel deletes them however the process exits."""
 
     def disk_space(self) -> DiskSpace | None:
         return read_disk_space(self._directory)
 
     @contextmanager
     def create(self, *, expected_bytes: int) -> Iterator[LocalScratchFile]:
-        expected_bytes = int(expected_bytes * (1 + _GROWTH_ALLOWANCE))
-        descriptor, path = self._create_locked_entry(expected_bytes, purpose="a temporary copy of the database")
+        self._make_space(int(expected_bytes * (1 + _GROWTH_ALLOWANCE)), purpose="a temporary copy of the database")
+        descriptor = open_unnamed_file(self._directory)
+        if descriptor is None:
+            with (
+                translate_file_errors(self._directory, next_step=self._disk_full_hint),
+                tempfile.TemporaryFile(dir=self._directory) as unlinked,
+            ):
+                descriptor = os.dup(unlinked.fileno())
         try:
-            yield LocalScratchFile(descriptor, path, self._directory, disk_full_hint=self._disk_full_hint)
+            fcntl.fcntl(descriptor, fcntl.F_SETFL, os.O_APPEND)
+            path = DescriptorPath.of(descriptor)
+            yield LocalScratchFile(
+                descriptor,
+                path,
+                self._directory,
+                disk_full_hint=self._disk_full_hint,
+                keeps_reserve=self._keeps_reserve,
+            )
         finally:
-            path.unlink(missing_ok=True)
             os.close(descriptor)
-
-    def _create_entry(self, path: Path) -> int:
-        return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_APPEND | os.O_CLOEXEC, 0o600)
 
 
 class MemoryScratch:
@@ -199,12 +186,12 @@ class MemoryScratch:
         finally:
             os.close(descriptor)
 
-    def sweep(self) -> tuple[str, ...]:
-        return ()
-
 
 class LocalScratchFile:
-    def __init__(self, descriptor: int, path: Path, location: Path, *, disk_full_hint: str) -> None:
+    def __init__(
+        self, descriptor: int, path: Path, location: Path, *, disk_full_hint: str, keeps_reserve: bool = False
+    ) -> None:
+        self._keeps_reserve = keeps_reserve
         self._descriptor = descriptor
         self.path = path
         self._location = location
@@ -212,6 +199,8 @@ class LocalScratchFile:
 
     def append(self, data: bytes | bytearray | memoryview) -> None:
         with translate_file_errors(self._location, next_step=self._disk_full_hint):
+            if self._keeps_reserve:
+                require_reserve(self._descriptor, len(data))
             write_all(self._descriptor, data)
 
     def clear(self) -> None:

@@ -9,12 +9,15 @@ from __future__ import annotations
 import fcntl
 import os
 import secrets
+import shlex
 import shutil
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from etcd_dr.adapters.local_files import translate_file_errors
+from etcd_dr.adapters.local_files import make_directory, translate_file_errors
+from etcd_dr.adapters.ownership import inherit_owner
+from etcd_dr.adapters.reaper import Reaper
 
 STATE_DIR_HINT = "Select another directory with --state-dir DIR."
 
@@ -28,15 +31,19 @@ class TemporaryStoreDirectories:
         """Yield a new directory, which stays locked even if `rename` is called."""
         directory = self.root / f"new-{secrets.token_hex(8)}"
         with translate_file_errors(self.root, next_step=STATE_DIR_HINT):
-            for folder in reversed((directory, *directory.parents)):
-                if not folder.is_dir():
-                    folder.mkdir(mode=0o700, exist_ok=True)
-        with _locked(directory, fcntl.LOCK_SH):
+            make_directory(self.root, on_created=inherit_owner)
+            directory.mkdir(mode=0o700)
+        with _locked(directory, fcntl.LOCK_SH), Reaper(directory):
             yield directory
 
     def rename(self, directory: Path, snapshot_id: str) -> Path:
         with translate_file_errors(self.root, next_step=STATE_DIR_HINT):
             return directory.rename(self.root / snapshot_id)
+
+    def guard(self, snapshot_id: str, *, recoveries: Path) -> Reaper:
+        """Delete a renamed directory if this process is killed before a recovery of that snapshot has started."""
+        plans = f"{shlex.quote(str(recoveries.absolute()))}/*/plan.json"
+        return Reaper(self.root / snapshot_id, unless=f"grep -qF -e {shlex.quote(snapshot_id)} {plans}")
 
     def find(self, snapshot_id: str) -> Path | None:
         return next((directory for directory in self._list() if directory.name == snapshot_id), None)

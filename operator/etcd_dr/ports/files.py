@@ -1,8 +1,8 @@
 """Protocols for local files, scratch space and recovery journals.
 
 - Files are readable only by their owner, because they can contain unencrypted databases.
-- Scratch files are always removed at the end of the `with` block. `sweep` removes files left by killed processes and
-  skips files in use.
+- Scratch files, scratch directories and partial files are removed at the end of the `with` block, and also if the
+  process is killed. The `path` of such a file is valid only in this process. Other programs need a scratch directory.
 - Journals are append-only. Writes are idempotent, so a caller can safely retry if a response is lost.
 - If the disk is full, or a quota or file size limit is exceeded, methods raise LocalStorageFull, which reports the
   directory (`subject`) and byte counts (`context`). All other failures raise FileUnreadable.
@@ -10,7 +10,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -55,9 +55,6 @@ class ScratchSpace(Protocol):
 
     def create(self, *, expected_bytes: int) -> AbstractContextManager[ScratchFile]:
         """Create an empty file. Raises LocalStorageFull if there is no space for `expected_bytes` plus a margin."""
-
-    def sweep(self) -> tuple[str, ...]:
-        """Remove the files left by killed processes, and return their names."""
 
 
 class PartialFile(Protocol):
@@ -134,9 +131,6 @@ class ScratchDirectories(Protocol):
 
         The new path remains valid after the original is removed. Raises the same errors as `open`.
         """
-
-    def sweep(self) -> tuple[str, ...]:
-        """Remove directories orphaned by killed processes and return their names."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,6 +225,9 @@ class Workspace(Protocol):
     def names(self, path: Path) -> tuple[str, ...]:
         """Return the sorted names in a directory, or an empty tuple if it does not exist."""
 
+    def read_as_stream(self, path: Path) -> Iterator[bytes]:
+        """Yield the contents of a file, or a tar archive of a member's `snap` and `wal` directories in `path`."""
+
     def discard(self, path: Path) -> None:
         """Remove a file or directory tree from the workspace if it exists."""
 
@@ -248,5 +245,8 @@ class Workspaces(Protocol):
     def disk_space_at(self, directory: Path) -> DiskSpace | None:
         """Return the space in another directory on this machine, or None if unknown. The directory need not exist."""
 
-    def discard(self, recovery_id: str) -> None:
-        """Delete the workspace of a recovery that has not changed anything. Its journal, if any, is kept."""
+    def discard_later(self, recovery_id: str) -> Callable[[], None]:
+        """Return a function that deletes the workspace of a recovery that has not changed anything, but no journal.
+
+        While the caller has the function, the workspace is also deleted if the process is killed without a journal.
+        """

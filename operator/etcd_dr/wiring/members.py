@@ -74,7 +74,7 @@ def make_scratch(target: Target, *, keeps_reserve: bool = True) -> ScratchSpace:
 
     if not target.scratch:
         return MemoryScratch(limit_bytes=target.scratch_memory_bytes)
-    return DirectoryScratch(target.scratch_dir or Path(tempfile.gettempdir()))
+    return DirectoryScratch(target.scratch_dir or Path(tempfile.gettempdir()), keeps_reserve=keeps_reserve)
 
 
 class EmptyClusterObserver:

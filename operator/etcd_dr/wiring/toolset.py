@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import AbstractContextManager
 from copy import copy
 from functools import cached_property
@@ -100,6 +100,10 @@ class ConfiguredToolset:
     def encoder(self) -> Encoder:
         return make_encoder(self._target.require_recipients(), self._target.compression, tools=self._target.tools)
 
+    def encoder_for(self, recipients: Collection[str]) -> Encoder:
+        encryption = EncryptionSection(recipients=tuple(sorted(recipients)))
+        return make_encoder(encryption, CompressionSection(algorithm="none"), tools=self._target.tools)
+
     @cached_property
     def decoder(self) -> Decoder:
         return make_decoder(self._target.encryption, tools=self._target.tools)
@@ -140,19 +144,21 @@ class ConfiguredToolset:
     @cached_property
     def scratch(self) -> ScratchSpace:
         configure_allocator()  # limits memory growth while entire databases are streamed
-        return make_scratch(self._target)
+        return make_scratch(self._target, keeps_reserve=self.context.keeps_disk_reserve)
 
     @cached_property
     def directories(self) -> ScratchDirectories:
         from etcd_dr.adapters.scratch import LocalScratchDirectories
 
-        return LocalScratchDirectories(self._target.scratch_dir or Path(tempfile.gettempdir()))
+        return LocalScratchDirectories(
+            self._target.scratch_dir or Path(tempfile.gettempdir()), keeps_reserve=self.context.keeps_disk_reserve
+        )
 
     @cached_property
     def files(self) -> FileSink:
         from etcd_dr.adapters.local_files import AtomicFileSink
 
-        return AtomicFileSink()
+        return AtomicFileSink(keeps_reserve=self.context.keeps_disk_reserve)
 
     @cached_property
     def restorer(self) -> Restorer:

@@ -15,7 +15,7 @@ from etcd_dr.adapters.temporary_stores import STATE_DIR_HINT, TemporaryStoreDire
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import FileUnreadable, JournalDamaged, LocalStorageFull, StoreError
-from etcd_dr.wiring.recovery import recovery_journal
+from etcd_dr.wiring.recovery import recoveries_dir, recovery_journal
 from etcd_dr.wiring.temporary_store import open_temporary_archive, with_temporary_store
 from etcd_dr.workflows.journal.status import unfinished_recovery_ids
 from etcd_dr.workflows.recovery.session import RecoverySession
@@ -51,6 +51,8 @@ def _with_backup(
             error.next_step = f"The restore keeps a copy of the backup in {session.state_dir}. {STATE_DIR_HINT}"
         raise
     directory = directories.rename(directory, str(snapshot.id))
+    recoveries = recoveries_dir(session.state_dir, session.cluster)
+    cleanup.enter_context(directories.guard(str(snapshot.id), recoveries=recoveries))
     return replace(_with_store(session, directory, cleanup), backup_id=str(snapshot.id))
 
 

@@ -128,5 +128,6 @@ def _outcome_document(
         unencrypted_copies=[
             UnencryptedCopyDocument(path=str(copy.path), size_bytes=copy.size_bytes, recovery_id=copy.recovery_id)
             for copy in copies
+            if not copy.is_encrypted
         ],
     )

@@ -242,19 +242,24 @@ def past_recovery_page(outcome: RecoveryOutcome, current: CurrentClusterState | 
 
 
 def local_copies_page(copies: Sequence[LocalCopy], *, verbose: bool = False) -> Page:
-    """Report the unencrypted copies of etcd's data that remain on this machine at the end of a recovery."""
-    if not copies:
-        return
-    total = format_size(sum(copy.size_bytes for copy in copies))
-    directories = dict.fromkeys(copy.directory for copy in copies)
-    text = hint(
-        f"Unencrypted copies of etcd's data ({total}), including any Secrets, remain on this machine. They may be the "
-        "only copies of the old data. When you no longer need that data, delete them:",
-        *(ShellCommand(f"rm -r -- {shlex.quote(str(directory))}") for directory in directories),
-    )
-    yield hint_block(text, label="", style="doubtful")
+    """Report the copies of etcd's data that remain on this machine at the end of a recovery."""
+    if encrypted := [copy for copy in copies if copy.is_encrypted]:
+        yield hint_block(_describe_copies("Encrypted copies of etcd's data ({})", encrypted), label="")
+    if unencrypted := [copy for copy in copies if not copy.is_encrypted]:
+        text = _describe_copies("Unencrypted copies of etcd's data ({}), including any Secrets,", unencrypted)
+        yield hint_block(text, label="", style="doubtful")
     if verbose:
         yield from ((f"{format_size(copy.size_bytes):>8}  {copy.path}", "whole") for copy in copies)
+
+
+def _describe_copies(subject: str, copies: Sequence[LocalCopy]) -> str:
+    total = format_size(sum(copy.size_bytes for copy in copies))
+    directories = dict.fromkeys(copy.directory for copy in copies)
+    return hint(
+        f"{subject.format(total)} remain on this machine. They may be the only copies of the old data. When you no "
+        "longer need that data, delete them:",
+        *(ShellCommand(f"rm -r -- {shlex.quote(str(directory))}") for directory in directories),
+    )
 
 
 def current_status_lines(cluster: str, current: CurrentClusterState | None) -> Page:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Protocol
 
 from etcd_dr.domain.snapshots.keys import AvailableKeys
+from etcd_dr.ports.codec import Encoder
 from etcd_dr.ports.files import FileSink
 from etcd_dr.ports.programs import EtcdPrograms, LogReplayer, Restorer
 from etcd_dr.workflows.archive import Archive
@@ -31,6 +33,9 @@ class RecoveryToolset(
 
     @property
     def replayer(self) -> LogReplayer: ...
+
+    def encoder_for(self, recipients: Collection[str]) -> Encoder:
+        """Return an encoder that encrypts to these recipients without compression."""
 
     def with_archive(self, archive: Archive) -> RecoveryToolset:
         """Return the same dependencies for another store."""

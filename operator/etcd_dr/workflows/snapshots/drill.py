@@ -210,8 +210,6 @@ class _Drill:
         dependencies = self.dependencies
         clock = self.dependencies.context.clock
         started = clock.monotonic()
-        for name in dependencies.directories.sweep():
-            dependencies.context.events.emit("drill.swept", level="warning", file=name)
         self.restored_with = str(dependencies.restorer.version_for(self.server))
         self.started_with = str(dependencies.host.version_for(self.server))
         size = self.snapshot.summary.database_bytes

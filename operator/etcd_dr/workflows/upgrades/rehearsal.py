@@ -253,8 +253,6 @@ def rehearse_copy(
     """
     program = choose_release(target_release, dependencies.programs)
     clock = dependencies.context.clock
-    for name in dependencies.directories.sweep():  # a killed rehearsal may have left a copy that contains every Secret
-        dependencies.context.events.emit("rehearsal.swept", level="warning", file=name)
     with dependencies.directories.open(expected_bytes=expected_bytes) as directory:
         started = clock.monotonic()
         data_dir = directory / "copy.etcd"

@@ -68,7 +68,6 @@ class FakeHost:
         self.forced_start = FakeIsolatedMember(SERVING)
         self.upgraded_database = DATABASE_BYTES
         self.force_new_cluster_flags: list[bool] = []
-        self.stale_directories: tuple[str, ...] = ()
 
     @contextmanager
     def run(
@@ -82,11 +81,6 @@ class FakeHost:
     @contextmanager
     def open(self, *, expected_bytes: int) -> Iterator[Path]:
         yield self.directory
-
-    def sweep(self) -> tuple[str, ...]:
-        removed = self.stale_directories
-        self.stale_directories = ()
-        return removed
 
 
 @pytest.fixture
@@ -130,8 +124,6 @@ def step_results(rehearsal: UpgradeRehearsal) -> dict[str, bool | None]:
 
 
 def test_passes_if_the_release_starts_serves_and_preserves_the_data(host: FakeHost) -> None:
-    host.stale_directories = ("etcd-dr-room-0123456789abcdef",)
-
     rehearsal = rehearse(host, settings=SettingsBySource(config={"experimental-corrupt-check-time": "1800000000000"}))
 
     assert step_results(rehearsal) == {"copy": True, "start": True, "serve": True, "data": True}
@@ -140,7 +132,6 @@ def test_passes_if_the_release_starts_serves_and_preserves_the_data(host: FakeHo
     assert rehearsal.replaced_settings == ("data-dir",)
     assert host.force_new_cluster_flags == [False, True]
     assert len(rehearsal.warnings) == 1, "etcd 3.7 ignores the setting without logging it"
-    assert host.stale_directories == (), "the files of a killed rehearsal contain every Secret"
 
 
 def test_stops_if_the_first_start_crashes(host: FakeHost) -> None:
@@ -279,13 +270,11 @@ class CancelledConnector:
 
 
 def test_cancellation_stops_the_survey_and_leaves_no_scratch_files(tmp_path: Path) -> None:
-    """Cancellation must not be recorded as a read error. Files from an earlier, killed check are removed first."""
+    """Cancellation must not be recorded as a read error."""
     scratch = FakeScratch(tmp_path)
-    scratch.stale = ("etcd-dr-scratch-0123456789abcdef",)
     ports: Any = FakeToolset(scratch=scratch, connector=CancelledConnector())  # type: ignore[arg-type]
 
     with pytest.raises(Cancelled):
         survey_members(CLUSTER, {}, dependencies=ports)
 
-    assert scratch.stale == ()
     assert scratch.leftover_files == []

@@ -68,6 +68,7 @@ from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.domain.workloads.summary import follow_up_tasks, markdown_section
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 
+ENCRYPTED_SUFFIX = ".age"
 _RUNNING_VERDICTS = (MemberVerdict.ANSWERS, MemberVerdict.LEARNER, MemberVerdict.SAID_INTACT)
 """Members with these verdicts are assumed to be running, because they responded or the user started them."""
 _FACT_LABELS = {
@@ -267,10 +268,18 @@ def safety_copy_name(node: str) -> str:
 
 
 def with_safety_copies(report: RecoveryReport, files: Iterable[PurePath]) -> RecoveryReport:
-    """Add those of a recovery's local files that are copies of its old data."""
+    """Add those of a recovery's local files that are copies of its old data.
+
+    The journal has the unencrypted name of a copy that a step has made. An encrypted version takes its place.
+    """
     paths = {file.name: str(file) for file in files}
-    copies = {node: paths[name] for node in report.set_aside if (name := safety_copy_name(node)) in paths}
-    return report.model_copy(update={"safety_copies": report.safety_copies | copies})
+    copies = dict(report.safety_copies)
+    for node in (*report.safety_copies, *report.set_aside):
+        name = PurePath(copies[node]).name if node in copies else safety_copy_name(node)
+        for version in (name, f"{name}{ENCRYPTED_SUFFIX}", f"{name}.tar{ENCRYPTED_SUFFIX}"):
+            if version in paths:
+                copies[node] = paths[version]
+    return report.model_copy(update={"safety_copies": copies})
 
 
 def with_availability(report: RecoveryReport, availability: WorkloadAvailability) -> RecoveryReport:

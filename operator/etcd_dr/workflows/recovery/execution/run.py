@@ -4,7 +4,8 @@
    machines, and save the plan.
 2. If etcd runs in a StatefulSet, block pod scheduling. Before the first step, check that the plan is still up to date.
 3. Execute or undo the steps (see `run_steps.py`). If the plan becomes stale before any data was moved, undo them.
-4. Write the final journal entry and the report, unblock pod scheduling and release the recovery lock.
+4. Write the final journal entry, delete or encrypt the local files (see `kept_files.py`), write the report, unblock pod
+   scheduling and release the recovery lock.
 
 A run changes nothing unless the configured platform supports all of the steps that it would execute or undo.
 
@@ -70,11 +71,15 @@ from etcd_dr.workflows.recovery.execution.foreign_data import (
 )
 from etcd_dr.workflows.recovery.execution.foreign_stores import mark_foreign_copies
 from etcd_dr.workflows.recovery.execution.gate import Gate, ReadPlanFacts
+from etcd_dr.workflows.recovery.execution.kept_files import (
+    discard_working_files,
+    encrypt_kept_files,
+    list_copies,
+    list_survivor_copies,
+)
 from etcd_dr.workflows.recovery.execution.run_steps import execute_steps, find_steps_to_undo, undo_steps
-from etcd_dr.workflows.recovery.steps import source_data
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution, RecoveryPorts
 from etcd_dr.workflows.recovery.steps.handlers import check_platform_supports, describe_lasting_changes
-from etcd_dr.workflows.recovery.steps.node_steps import COPIES_DIRECTORY
 from etcd_dr.workflows.store_writes import STORE_FAILURES
 
 _UNBLOCK_TIMEOUT_SECONDS = 60.0
@@ -412,6 +417,7 @@ class _RecoveryRun:
 
     def _abort_before_start(self, message: str, *, blocked_scheduling: bool) -> None:
         self.execution.recorder.write(EntryKind.ABORTED, detail=message)
+        discard_working_files(self.execution)
         if blocked_scheduling:
             unblock_scheduling(self.execution.ports.control_plane)
         self.release()
@@ -488,22 +494,20 @@ class _RecoveryRun:
         return PlanStale(error.message, subject=subject, next_step=next_step, context={"state": state})
 
     def finalize(self) -> RecoveryOutcome:
-        """Write the report, delete temporary files and release the recovery lock. This method is idempotent."""
+        """Clean up the local files, write the report and release the recovery lock. This method is idempotent."""
         execution = self.execution
         journal = self.execution.ports.journal
-        report = compose_report(execution.plan, execution.recorder.entries)
-        copies = execution.workspace.directory / COPIES_DIRECTORY
-        report = with_safety_copies(report, (copies / name for name in execution.workspace.names(copies)))
+        discard_working_files(execution)
+        encryption_warnings = encrypt_kept_files(execution)
+        report = with_safety_copies(compose_report(execution.plan, execution.recorder.entries), list_copies(execution))
         write_report(report, execution.plan, execution.recorder.entries, execution.ports)
-        # Delete the unencrypted working databases. Safety copies are kept.
-        for name in ("built",) if self._must_keep_source() else ("source", "built"):
-            execution.workspace.discard(execution.workspace.directory / name)
         warnings = [
             *unblock_scheduling(execution.ports.control_plane),
             *self._lock_warnings(),
             *self._journal_warnings(),
             *self.release(),
             *self._abort_warnings(),
+            *encryption_warnings,
         ]
         lag = journal.lag
         if lag:
@@ -514,15 +518,6 @@ class _RecoveryRun:
             )
         progress = execution.recorder.progress
         return RecoveryOutcome(execution.plan, progress.state, report, tuple(warnings), lag, progress, execution.ports)
-
-    def _must_keep_source(self) -> bool:
-        """Return whether the local copy of the source database must be kept.
-
-        The copy is kept if it came from a surviving member and the recovery was aborted. It may be the only remaining
-        copy if the member's files were deleted while etcd was running.
-        """
-        is_aborted = self.execution.recorder.progress.state is RecoveryState.ABORTED
-        return is_aborted and self.execution.facts_of(steps.FetchSurvivor) is not None
 
     def origin_facts(self) -> StepFacts:
         facts: StepFacts = {"place": self.execution.ports.workspaces.location}
@@ -619,6 +614,6 @@ class _RecoveryRun:
                 f"{describe_foreign_data(self._foreign_nodes, self.execution.position)}. Check the members:",
                 ShellCommand("etcd-dr recover assess"),
             )
-        if self._must_keep_source():
-            yield f"The copy of the surviving member's database is kept at {source_data.source_file(self.execution)}"
+        for path in list_survivor_copies(self.execution):
+            yield f"The copy of the surviving member's database is kept at {path}"
         yield from describe_lasting_changes(self.execution)

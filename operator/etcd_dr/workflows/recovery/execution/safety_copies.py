@@ -2,31 +2,38 @@
 
 - The copies are made after the recovery has finished and released its lock, so they delay nothing but the command.
 - A copy that fails or is canceled causes only a warning, because the node still has the data.
+- The copies are encrypted while they are received. Without a recipient, no copy is made.
 - A copy is complete if its file exists. It belongs to one machine, so the journal does not record it.
 - The nodes are read one at a time, because the new members use the same disks.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
+from queue import Queue
+from threading import Event
 
+from etcd_dr.concurrency import start_call
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.checks.disk_budget import safety_copy_reserve_bytes
 from etcd_dr.domain.recovery.execution.journal import RecoveryState
-from etcd_dr.domain.recovery.reporting.report import safety_copy_name, with_safety_copies
+from etcd_dr.domain.recovery.reporting.report import ENCRYPTED_SUFFIX, safety_copy_name, with_safety_copies
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.codec import Encoder
 from etcd_dr.ports.control_plane import Write
-from etcd_dr.ports.files import Workspace
 from etcd_dr.workflows.journal.store import JournalRecorder
+from etcd_dr.workflows.recovery.execution.kept_files import copy_recipients
 from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome, write_report
 from etcd_dr.workflows.recovery.steps.disk_budget import guard_workspace_writes, require_workspace_bytes
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.steps.node_steps import COPIES_DIRECTORY
 from etcd_dr.workflows.recovery.steps.node_transfers import download_from_node
+
+_MAX_QUEUED_BLOCKS = 8
 
 
 def nodes_to_copy(outcome: RecoveryOutcome) -> list[str]:
@@ -34,6 +41,8 @@ def nodes_to_copy(outcome: RecoveryOutcome) -> list[str]:
     plan = outcome.plan
     has_copy_steps = any(isinstance(step, steps.CopyDataStep) for step in plan.steps)
     if outcome.state is not RecoveryState.FINISHED or plan.expected is None or has_copy_steps:
+        return []
+    if outcome.ports is None or not copy_recipients(outcome.ports.tools):
         return []
     empty_nodes = {member.node for member in plan.facts.members if member.data == "empty"}
     return sorted(outcome.report.set_aside.keys() - empty_nodes - outcome.report.safety_copies.keys())
@@ -54,7 +63,7 @@ def copy_old_data(outcome: RecoveryOutcome, *, is_retry: bool = False) -> Recove
             workspace = stack.enter_context(ports.workspaces.acquire(plan.recovery_id))
             if is_retry and COPIES_DIRECTORY not in workspace.names(workspace.directory):
                 return outcome
-            _prepare_directory(workspace)
+            workspace.path(COPIES_DIRECTORY, "any")  # Creates the directory, which allows a retry.
         except EtcdDrError as error:
             return replace(outcome, warnings=(*outcome.warnings, _describe_failure(nodes, error.message, outcome)))
         execution = RecoveryExecution(plan, ports, workspace, JournalRecorder(plan, None, ports.context, by=""))
@@ -67,14 +76,6 @@ def copy_old_data(outcome: RecoveryOutcome, *, is_retry: bool = False) -> Recove
             except EtcdDrError as error:
                 warnings.append(f"The saved report may not list the safety copies: {error.message}")
     return replace(outcome, report=report, warnings=(*outcome.warnings, *warnings))
-
-
-def _prepare_directory(workspace: Workspace) -> None:
-    """Create the directory of the copies, and delete the hidden temporary files of a killed process."""
-    directory = workspace.path(COPIES_DIRECTORY, "any").parent
-    for name in workspace.names(directory):
-        if name.startswith("."):
-            workspace.discard(directory / name)
 
 
 def _copy_nodes(nodes: Sequence[str], execution: RecoveryExecution) -> tuple[list[Path], dict[str, list[str]]]:
@@ -91,7 +92,8 @@ def _copy_nodes(nodes: Sequence[str], execution: RecoveryExecution) -> tuple[lis
 
 def _copy_node(name: str, execution: RecoveryExecution, *, is_disk_shared: bool) -> Path:
     workspaces = execution.ports.workspaces
-    path = execution.workspace.path(COPIES_DIRECTORY, safety_copy_name(name))
+    path = execution.workspace.path(COPIES_DIRECTORY, safety_copy_name(name) + ENCRYPTED_SUFFIX)
+    encoder = execution.ports.tools.encoder_for(copy_recipients(execution.ports.tools))
     execution.context.raise_if_cancelled()
     preflight = next(step for step in execution.plan.steps if isinstance(step, steps.PreflightStep))
     reserved_bytes = safety_copy_reserve_bytes(preflight, workspaces.disk_space(), is_used_by_etcd=is_disk_shared)
@@ -100,10 +102,43 @@ def _copy_node(name: str, execution: RecoveryExecution, *, is_disk_shared: bool)
     def export(write: Write) -> None:
         guarded_write = guard_workspace_writes(workspaces, write, reserved_bytes=reserved_bytes)
         deadline = execution.limits.node_deadline
-        execution.node(name).export_old_data(guarded_write, recovery_id=execution.recovery_id, deadline=deadline)
+        with _encoding(encoder, guarded_write) as encrypt:
+            execution.node(name).export_old_data(encrypt, recovery_id=execution.recovery_id, deadline=deadline)
 
     download_from_node(execution, path, export, node=name)
     return path
+
+
+@contextmanager
+def _encoding(encoder: Encoder, write: Write) -> Iterator[Write]:
+    """Yield a function that encodes its input. A node pushes its data and an encoder pulls it, which takes a thread."""
+    queue: Queue[bytes | None] = Queue(_MAX_QUEUED_BLOCKS)
+    has_stopped = Event()
+
+    def encode() -> None:
+        blocks = iter(queue.get, None)
+        try:
+            encoder.encode(blocks, write)
+        finally:
+            has_stopped.set()
+            for _ in blocks:  # The sender must not wait for space in the queue.
+                pass
+
+    def send(block: bytes) -> None:
+        if has_stopped.is_set():
+            raise _EncoderStopped
+        queue.put(bytes(block))
+
+    encoding = start_call(encode)
+    try:
+        yield send
+    finally:
+        queue.put(None)
+        encoding.result()  # An error of the encoder replaces `_EncoderStopped`.
+
+
+class _EncoderStopped(Exception):
+    pass
 
 
 def _may_share_disk_with_etcd(execution: RecoveryExecution) -> bool:

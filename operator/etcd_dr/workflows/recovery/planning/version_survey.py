@@ -170,6 +170,7 @@ class VersionSurvey:
         if step is None:
             return self.recorded
         ports = replace(self.ports, no_store_writes=True)
+        discard_workspace = ports.workspaces.discard_later(plan.recovery_id)
         try:
             with ports.workspaces.acquire(plan.recovery_id) as workspace:
                 recorder = JournalRecorder(plan, None, ports.context, by=plan.made_by)
@@ -177,4 +178,4 @@ class VersionSurvey:
                 fetch_for_preview(step, execution, self.result.assessment)
                 return read_restored_control_plane(self.snapshot, execution)
         finally:
-            ports.workspaces.discard(plan.recovery_id)
+            discard_workspace()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from dataclasses import replace
 
 from etcd_dr.domain.recovery.assessment import Assessment
@@ -38,7 +39,9 @@ def preview_workloads(
 def _compare(
     step: ProtectWorkloads, plan: Plan, assessment: Assessment, ports: RecoveryPorts, *, is_fetched: bool
 ) -> Comparison:
-    try:
+    with ExitStack() as cleanup:
+        if not is_fetched:
+            cleanup.callback(ports.workspaces.discard_later(plan.recovery_id))
         with ports.workspaces.acquire(plan.recovery_id) as workspace:
             recorder = JournalRecorder(plan, None, ports.context, by=plan.made_by)
             execution = RecoveryExecution(plan, ports, workspace, recorder)
@@ -47,6 +50,3 @@ def _compare(
                 fetch_for_preview(fetch, execution, assessment)
             reserved_bytes = reserved_workspace_bytes(ports.workspaces, assessment)
             return compare_workloads(step, execution, reserved_bytes=reserved_bytes)
-    finally:
-        if not is_fetched:
-            ports.workspaces.discard(plan.recovery_id)
