@@ -12,6 +12,7 @@ from enum import StrEnum
 
 from etcd_dr.domain.protobuf import encode_field, parse_protobuf
 from etcd_dr.domain.records import StoredRecord
+from etcd_dr.domain.sealed import pseudonym
 
 BCRYPT_HASH_BYTES = 60
 """The size of a bcrypt password hash.
@@ -45,6 +46,9 @@ class KnownUsers(StoredRecord):
     """The user whose login was tested, or empty if no login was tested."""
     result: str = ""
     """The result of the login test: `fits`, `changed`, `no-user` or `no-password`."""
+
+    def without_names(self) -> KnownUsers:
+        return self.replace(names=tuple(map(pseudonym, self.names)), login=self.login and pseudonym(self.login))
 
 
 @dataclass(frozen=True, slots=True)

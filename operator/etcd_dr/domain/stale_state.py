@@ -21,6 +21,8 @@ from typing import Annotated, Any
 from pydantic import BeforeValidator, Field
 
 from etcd_dr.domain.records import StoredRecord
+from etcd_dr.domain.sealed import HIDDEN
+from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint
 
 MAX_STALE_ENTRIES = 20
@@ -82,6 +84,10 @@ class StaleKubernetesState(StoredRecord):
     webhooks: tuple[BlockingWebhook, ...] = ()
     """The required admission webhooks that have no working backend."""
 
+    def without_names(self) -> StaleKubernetesState:
+        hidden = (webhook.replace(configuration=HIDDEN, service=HIDDEN) for webhook in self.webhooks)
+        return self.replace(webhooks=tuple(hidden))
+
 
 def is_kubernetes_name(text: str) -> bool:
     """Return whether `text` is a valid Kubernetes object name, and therefore safe to use in a shell command."""
@@ -123,6 +129,9 @@ def _fail_open_patch(index: int) -> dict[str, str]:
 
 def describe_webhooks(webhooks: Iterable[BlockingWebhook]) -> str:
     descriptions = []
+    webhooks = list(webhooks)
+    if any(webhook.configuration == HIDDEN for webhook in webhooks):
+        return f"{format_count(len(webhooks), 'webhook')} (to show the names, specify --identity FILE)"
     for webhook in webhooks:
         reason = "does not exist" if webhook.is_missing else "has no ready endpoints"
         descriptions.append(f"{webhook.configuration} ({webhook.service} {reason})")

@@ -47,7 +47,7 @@ from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.snapshots import SnapshotRunner, SnapshotRunOrigin
 from etcd_dr.ports.operator import Term
 from etcd_dr.wiring.members import mass_deletion_thresholds
-from etcd_dr.workflows.snapshots.lost_prefixes import encrypt_prefixes
+from etcd_dr.workflows.snapshots.lost_prefixes import seal_drop
 from etcd_dr.workflows.snapshots.removal import pin_snapshot
 
 _COOLDOWN = timedelta(minutes=15)  # report an ongoing deletion only once
@@ -226,9 +226,8 @@ class MassDeletionDetector:
                     continue
                 updated_drop = drop.replace(namespaces=namespaces, key_loss=loss)
                 scope.update(analyzed_drop=updated_drop)
-                if loss is not None and newest.summary.is_encrypted and not scope.target.snapshot.plaintext_names:
-                    encoder = scope.tools(term.cancellation).encoder
-                    updated_drop = updated_drop.replace(key_loss=encrypt_prefixes(loss, encoder))
+                if newest.summary.is_encrypted and not scope.target.snapshot.plaintext_names:
+                    updated_drop = seal_drop(updated_drop, scope.tools(term.cancellation).encoder)
                 # A pin replaces the pins in the other stores only if it is newer.
                 self._write_pin(snapshot, pin.replace(at=self._clock.now(), fall=updated_drop), term)
                 scope.read_combined_catalog()

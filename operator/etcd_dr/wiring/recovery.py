@@ -22,6 +22,7 @@ from etcd_dr.ports.files import JournalStore
 from etcd_dr.wiring.health import node_access
 from etcd_dr.wiring.nodes import open_control_plane
 from etcd_dr.wiring.platforms import platform_wiring
+from etcd_dr.wiring.sealing import find_sealing_keys, make_unsealer
 from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_member_host
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.readiness.settings import readiness_settings, schedule_interval
@@ -97,6 +98,7 @@ def restore_environment(snapshot: Snapshot, target: Target, archive: Archive) ->
         read_snapshots=lambda: read_catalog(archive, with_hidden=False).around(snapshot.summary.id).snapshots,
         list_keys=list_keys,
         login=login.in_use if login is not None else None,
+        unsealer=make_unsealer(target),
     )
 
 
@@ -107,25 +109,32 @@ def recovery_journal(
     state_dir: Path,
     read_only: bool = True,
     trust_unsigned: Collection[str] = (),
-    withholds_names: bool = True,
+    target: Target | None = None,
 ) -> JournalStore:
     """Return the cluster's recovery journal, which is stored locally and mirrored to `archive` if there is one.
 
     `state_dir` is shared by all clusters. If `read_only` is set, the two copies are not synchronized. `trust_unsigned`
-    lists the IDs of recoveries to accept without a trusted signature.
+    lists the IDs of recoveries to accept without a trusted signature. The keys of `target` encrypt and decrypt the names
+    in the store's records.
     """
     from etcd_dr.adapters.journal import DirectoryJournal
     from etcd_dr.workflows.journal.store import MirroredJournal
 
     local = DirectoryJournal(recoveries_dir(state_dir, cluster))
     if archive is None:
-        return local
-    remote = _stored_journal(archive, local, trust_unsigned=trust_unsigned, withholds_names=withholds_names)
-    return MirroredJournal(local, remote, archive.context, read_only=read_only, require_trusted=remote.require_trusted)
+        return _unsealed(local, target, is_for_run=not read_only)
+    remote = _stored_journal(archive, local, trust_unsigned=trust_unsigned, target=target)
+    both = MirroredJournal(local, remote, archive.context, read_only=read_only, require_trusted=remote.require_trusted)
+    return _unsealed(both, target, is_for_run=not read_only)
 
 
 def journal_sources(
-    archive: Archive | None, cluster: str, *, state_dir: Path, trust_unsigned: Collection[str] = ()
+    archive: Archive | None,
+    cluster: str,
+    *,
+    state_dir: Path,
+    trust_unsigned: Collection[str] = (),
+    target: Target | None = None,
 ) -> list[JournalSource]:
     """Return the local journal and the journal in the store, for reading earlier recoveries."""
     from etcd_dr.adapters.journal import DirectoryJournal
@@ -133,20 +142,28 @@ def journal_sources(
 
     local = DirectoryJournal(recoveries_dir(state_dir, cluster))
     if archive is None:
-        return [JournalSource(local)]
+        return [JournalSource(_unsealed(local, target))]
     remote = _stored_journal(archive, local, trust_unsigned=trust_unsigned)
-    return [JournalSource(local), JournalSource(remote, remote.require_trusted)]
+    return [JournalSource(_unsealed(local, target)), JournalSource(_unsealed(remote, target), remote.require_trusted)]
+
+
+def _unsealed(journal: JournalStore, target: Target | None, *, is_for_run: bool = False) -> JournalStore:
+    from etcd_dr.workflows.journal.sealing import UnsealedJournal
+
+    return journal if target is None else UnsealedJournal(journal, make_unsealer(target), is_for_run=is_for_run)
 
 
 def _stored_journal(
-    archive: Archive, local: JournalStore, *, trust_unsigned: Collection[str], withholds_names: bool = True
+    archive: Archive, local: JournalStore, *, trust_unsigned: Collection[str], target: Target | None = None
 ) -> ReplicatedJournal | UnverifiedJournal:
     from etcd_dr.workflows.journal.replicated import ReplicatedJournal
+    from etcd_dr.workflows.journal.sealing import PLAINTEXT_NAMES, JournalSealer
     from etcd_dr.workflows.journal.store import UnverifiedJournal
 
+    sealer = PLAINTEXT_NAMES if target is None else JournalSealer(partial(find_sealing_keys, target, archive))
     if archive.copies:
-        return ReplicatedJournal(archive, local, trust_unsigned=trust_unsigned, withholds_names=withholds_names)
-    return UnverifiedJournal(archive, trust_unsigned=trust_unsigned, withholds_names=withholds_names)
+        return ReplicatedJournal(archive, local, trust_unsigned=trust_unsigned, sealer=sealer)
+    return UnverifiedJournal(archive, trust_unsigned=trust_unsigned, sealer=sealer)
 
 
 def recoveries_dir(state_dir: Path, cluster: str) -> Path:

@@ -75,7 +75,11 @@ def find_unfinished_plan(
         return None
 
     local, *stored = journal_sources(
-        session.shared_archive, session.cluster, state_dir=session.state_dir, trust_unsigned=trust_unsigned
+        session.shared_archive,
+        session.cluster,
+        state_dir=session.state_dir,
+        trust_unsigned=trust_unsigned,
+        target=session.target,
     )
     if local.journal.plan(plan.recovery_id) == plan:
         return plan

@@ -46,6 +46,7 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_duration, format_size, format_timestamp
 from etcd_dr.domain.usage import usage_details_hint
 from etcd_dr.hints import hint
+from etcd_dr.wiring.sealing import make_unsealer
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 
@@ -93,6 +94,8 @@ def show(invocation: Invocation, *, selection: RestorePointOptions) -> None:
         catalog = read_catalog(access.archive)
         restore_point = resolve_restore_point(invocation, access, catalog, selector, uses_content=False)
         snapshot = restore_point.snapshot
+        if snapshot.manifest.sealed is not None and access.has_settings:
+            snapshot = make_unsealer(access.target).unseal_snapshot(snapshot)
         best_location = min(snapshot.locations, key=lambda location: bool(location.damage), default=None)
         source = access if best_location is None else access.in_store(best_location.store)
         data_key = source.layout.data(snapshot.id)

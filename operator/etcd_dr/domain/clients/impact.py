@@ -10,6 +10,7 @@ from itertools import product
 from pydantic import BaseModel, ConfigDict, Field
 
 from etcd_dr.domain.clients.leases import LeaseDecision, LeaseState, folder_of
+from etcd_dr.domain.sealed import hide_text
 from etcd_dr.domain.text import escape_unprintable
 
 _MAX_PREFIXES = 20
@@ -70,7 +71,8 @@ class ClientImpact(_ClientRecord):
         def counts(groups: Iterable[KeyGroup]) -> tuple[KeyGroup, ...]:
             return tuple(group.model_copy(update={"prefix": "", "names": ()}) for group in groups)
 
-        return self.model_copy(update={"leased": counts(self.leased), "changed": counts(self.changed)})
+        notes = tuple(map(hide_text, self.notes))
+        return self.model_copy(update={"leased": counts(self.leased), "changed": counts(self.changed), "notes": notes})
 
 
 def group_leased_keys(decisions: Iterable[LeaseDecision]) -> tuple[KeyGroup, ...]:

@@ -26,6 +26,7 @@ from etcd_dr.domain.auth_users import KnownUsers, LoginResult
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.nodes.keys import ENCRYPTION_CONFIG_FLAG, NodeFingerprints
 from etcd_dr.domain.records import StoredRecord
+from etcd_dr.domain.sealed import hide_text, is_pseudonym, is_same_name
 from etcd_dr.domain.stale_state import (
     BlockingWebhook,
     RecordedNode,
@@ -35,7 +36,7 @@ from etcd_dr.domain.stale_state import (
     fail_open_hint,
     parse_masterlease_address,
 )
-from etcd_dr.domain.text import escape_unprintable, format_timestamp, singular_or_plural
+from etcd_dr.domain.text import escape_unprintable, format_count, format_timestamp, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
 _CA_CONSEQUENCES = {
@@ -69,6 +70,9 @@ class EnvironmentDifference(StoredRecord):
     """The steps that the user or the recovery takes after the data is restored."""
     hinders: bool = True
     """Whether the difference prevents normal operation until it is resolved."""
+
+    def without_names(self) -> EnvironmentDifference:
+        return self.replace(summary=hide_text(self.summary), before=hide_text(self.before), after=hide_text(self.after))
 
 
 def compare_node_files(
@@ -246,11 +250,12 @@ def _compare_flags(
     old_flags = next((node.flags for node in recorded if node.flags), None)
     if old_flags is None:
         return
+    hidden_flags = {flag for flag, values in old_flags.items() if any(map(is_pseudonym, values))}
     reported: set[str] = set()
     for node in current:
         if not node.flags:
             continue
-        for flag, consequence in _changed_flags(old_flags, node.flags):
+        for flag, consequence in _changed_flags(old_flags, (node.without_names() if hidden_flags else node).flags):
             if flag in reported:
                 continue
             reported.add(flag)
@@ -258,7 +263,10 @@ def _compare_flags(
             old_value = " and ".join(old_flags.get(flag, ())) or "not set"
             new_value = " and ".join(node.flags.get(flag, ())) or "not set"
             old_arguments = " ".join(f"--{flag}={value}" for value in old_flags.get(flag, ()))
-            if old_arguments:
+            if flag in hidden_flags:
+                old_value = "an encrypted value"
+                advice = "If this change was not intended, specify --identity FILE to show the previous value."
+            elif old_arguments:
                 advice = f"If this change was not intended, set {old_arguments} for kube-apiserver on each node."
             else:
                 advice = f"If this change was not intended, remove --{flag} from kube-apiserver on each node."
@@ -458,7 +466,7 @@ def compare_login(
         return
     if not login.user:
         return
-    result = users.result if users is not None and users.login == login.user else ""
+    result = users.result if users is not None and is_same_name(users.login, login.user) else ""
     usernames = format_other_users(users, login.user) if users is not None else ""
     if result == LoginResult.FITS and not usernames:
         return
@@ -487,7 +495,7 @@ def find_login_problem(
     """
     if login.has_certificate and not login.user:
         return "", ""
-    names = ", ".join(map(escape_unprintable, users.names)) if users is not None else ""
+    names = format_other_users(users, "") if users is not None else ""
     next_step = (
         f"Specify a user that exists in the data ({names or 'root'}) with --user NAME --password-file FILE, or with "
         "etcd.username and etcd.password_file in the configuration. If you do not have the user's password, choose a "
@@ -497,8 +505,8 @@ def find_login_problem(
         return f"etcd authentication is enabled in {source}, but no user is configured", next_step
     if users is None:
         return "", ""
-    is_known = login.user in users.names or users.count > len(users.names)
-    if users.login == login.user and users.result in (LoginResult.NO_USER, LoginResult.NO_PASSWORD):
+    is_known = any(is_same_name(name, login.user) for name in users.names) or users.count > len(users.names)
+    if is_same_name(users.login, login.user) and users.result in (LoginResult.NO_USER, LoginResult.NO_PASSWORD):
         is_known = False
     if is_known:
         return "", ""
@@ -506,8 +514,10 @@ def find_login_problem(
 
 
 def format_other_users(users: KnownUsers, login: str) -> str:
-    names = [escape_unprintable(name) for name in users.names if name != login]
+    names = [escape_unprintable(name) for name in users.names if not (login and is_same_name(name, login))]
     more = users.count - len(users.names)
+    if any(map(is_pseudonym, names)):
+        return f"{format_count(len(names) + more, 'user')}, whose names are shown with --identity FILE"
     if more:
         names.append(f"{more} more")
     return ", ".join(names)

@@ -13,6 +13,8 @@ from etcd_dr.domain.nodes.keys import NodeFingerprints
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.stale_state import StaleKubernetesState
 
+_SECRETS_UNREADABLE = "rebuild.secrets_unreadable"
+
 
 class ReprovisionProblem(StoredRecord):
     """A reason why a snapshot and its control-plane files may not bring the same cluster back on blank machines."""
@@ -24,6 +26,13 @@ class ReprovisionProblem(StoredRecord):
     """The affected files, as absolute paths on a node."""
     is_unknown: bool = False
     """Whether a check could not be completed, as opposed to having failed."""
+
+    def without_names(self) -> ReprovisionProblem:
+        if self.code != _SECRETS_UNREADABLE:  # Only this summary names the keys of an EncryptionConfiguration.
+            return self
+        return self.replace(
+            summary=f"the stored {', '.join(self.paths)} does not decrypt all sampled encrypted objects"
+        )
 
 
 class ControlPlaneFacts(StoredRecord):
@@ -78,6 +87,19 @@ class Expectations(StoredRecord):
     def is_kubernetes(self) -> bool | None:
         """Whether the database holds a Kubernetes cluster, or None if it was not inspected."""
         return None if self.content is None or self.events is None else bool(self.content.namespaces)
+
+    def without_names(self) -> Expectations:
+        return self.replace(
+            nodes=self.nodes and tuple(node.without_names() for node in self.nodes),
+            users=self.users and self.users.without_names(),
+            left=self.left and self.left.without_names(),
+            reprovision=self.reprovision and tuple(problem.without_names() for problem in self.reprovision),
+        )
+
+    def with_names_of(self, complete: Expectations) -> Expectations:
+        """Add the names from another inspection of the same database and files."""
+        users = self.users.replace(names=complete.users.names) if self.users and complete.users else self.users
+        return self.replace(nodes=complete.nodes or self.nodes, users=users, left=complete.left or self.left)
 
     def merged_with(self, newer: Expectations) -> Expectations:
         return self.replace(**{name: value for name, value in vars(newer).items() if value is not None})

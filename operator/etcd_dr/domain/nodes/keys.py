@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 from pydantic import Field
 
 from etcd_dr.domain.records import StoredRecord
+from etcd_dr.domain.sealed import pseudonym
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
@@ -38,6 +39,14 @@ API_SERVER_FLAGS = (
     "service-cluster-ip-range",
 )
 """The kube-apiserver flags that must be compatible with the data in etcd."""
+_READABLE_FLAGS = (
+    VERIFICATION_KEY_FLAG,
+    SIGNING_KEY_FLAG,
+    ENCRYPTION_CONFIG_FLAG,
+    "etcd-prefix",
+    "service-cluster-ip-range",
+)
+"""The flags with paths and address ranges, which a check without the key cannot compare by their pseudonyms."""
 
 _FLAG = re.compile(rf"""(?:^|[\s,\['"])--({"|".join(API_SERVER_FLAGS)})[= ]['"]?([^\s'"]+)""")
 _TOKEN_KEY = re.compile(r"/(sa|service|service\.current|service[-_]?accounts?([-_]key)?)\.(key|pub|pem|crt)$")
@@ -79,6 +88,12 @@ class NodeFingerprints(StoredRecord):
     def signing_keys(self) -> frozenset[str]:
         """The fingerprints of the keys that sign new tokens. Empty if unknown."""
         return self._keys_for_flag(SIGNING_KEY_FLAG, [file for file in self.token_keys if file.is_private])
+
+    def without_names(self) -> NodeFingerprints:
+        flags = dict(self.flags)
+        for flag in flags.keys() - _READABLE_FLAGS:
+            flags[flag] = tuple(",".join(map(pseudonym, value.split(","))) for value in flags[flag])
+        return self.replace(flags=flags)
 
     def authority_keys(self, path: str) -> frozenset[str]:
         return frozenset(key for file in self.authorities if file.path == path for key in file.keys)

@@ -155,7 +155,7 @@ def outdated_plan_reason(request: RequestResource, plan: Plan | None, *, now: da
     """
     spec = spec_of(request)
     observed = details_of(request).observed_spec
-    if plan is None or str(plan.digest) != observed.approved:
+    if plan is None or not plan.is_approved_by(observed.approved):
         return "the approved plan is missing from the state directory"
     if (spec.plan_options, spec.approved) != (observed.plan_options, observed.approved):
         return "the spec was changed after the plan was approved"
@@ -246,7 +246,7 @@ def plan_fields(plan: Plan) -> dict[str, object]:
     trusted = (f"snapshot {snapshot_id} has no trusted signature" for snapshot_id in plan.trusted_unsigned)
     v2_keys = (hint(f"{d.summary}.", d.before or d.after) for d in plan.surroundings if d.code == V2_KEYS)
     plan_status = RecoveryResourcePlan(
-        digest=str(plan.digest),
+        digest=str(plan.without_names().digest),  # Another replica without the key reads this form from the store.
         recovery_id=plan.recovery_id,
         made_at=plan.made_at,
         method=plan.method.value,

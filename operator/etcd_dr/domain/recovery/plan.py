@@ -38,9 +38,10 @@ from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.losses import RecoveryRecord
 from etcd_dr.domain.recovery.steps import ProtectWorkloads
 from etcd_dr.domain.recovery.stored_steps import Step
+from etcd_dr.domain.sealed import HIDDEN, SealableRecord
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
 from etcd_dr.domain.workloads.impact import WorkloadImpact
-from etcd_dr.hints import ShellCommand, hint_commands
+from etcd_dr.hints import ShellCommand
 
 SHORT_DIGEST_LENGTH = 8
 API_SERVER = "kube-apiserver"
@@ -137,7 +138,7 @@ class SourceChoice(RecoveryRecord):
     etcd_version: str | None = None
 
 
-class Plan(RecoveryRecord):
+class Plan(RecoveryRecord, SealableRecord):
     """A complete recovery plan. Each plan has a unique `recovery_id` and is executed at most once."""
 
     version: Literal[1] = 1
@@ -215,6 +216,11 @@ class Plan(RecoveryRecord):
         exclude_if=lambda value: not value,
         description="the checks whose failure does not stop the recovery, as specified with --ignore-check",
     )
+    chosen_files: tuple[str, ...] = Field(
+        default=(),
+        exclude_if=lambda value: not value,
+        description="the paths that the user specified with --restore-file",
+    )
     workloads: WorkloadImpact | None = Field(
         default=None,
         exclude_if=lambda value: value is None,
@@ -232,7 +238,7 @@ class Plan(RecoveryRecord):
 
     @property
     def digest(self) -> Digest:
-        return Digest.of_sha256(hashlib.sha256(canonical_json(self)).digest())
+        return Digest.of_sha256(hashlib.sha256(canonical_json(self.replace(sealed=None))).digest())
 
     @property
     def short_digest(self) -> str:
@@ -278,18 +284,22 @@ class Plan(RecoveryRecord):
         return {address: node for step in self.steps for address, node in step.moves.items()}
 
     def without_names(self) -> Plan:
-        """Return the plan without the names of Kubernetes objects and other clients' keys. It has another digest."""
-        chosen = self.chosen
-        if chosen.given_up is not None:
-            namespaces = {row.namespace for row in chosen.given_up.kinds if row.namespace}
-            commands = {restore_namespace_command(namespace).text for namespace in namespaces}
-            reasons = tuple(reason for reason in chosen.reasons if commands.isdisjoint(hint_commands(reason)))
-            chosen = chosen.model_copy(update={"given_up": None, "reasons": reasons})
+        """Return the plan without its explanations and lists of objects. It has the same steps, but another digest."""
+        loss = self.chosen.loss
+        if any(member.has_v2_keys for member in self.facts.members):
+            loss = loss.replace(text=HIDDEN)
         return self.replace(
-            chosen=chosen,
+            sealed=None,
+            chosen=self.chosen.model_copy(update={"given_up": None, "reasons": (), "loss": loss}),
+            refused=(),
+            surroundings=tuple(difference.without_names() for difference in self.surroundings),
             workloads=self.workloads.without_names() if self.workloads is not None else None,
             clients=self.clients.without_names() if self.clients is not None else None,
         )
+
+    def is_approved_by(self, digest: str) -> bool:
+        """Return whether `digest` is that of this plan, with or without its names."""
+        return digest in (str(self.digest), str(self.without_names().digest))
 
     def step(self, step_id: str) -> Step:
         for step in self.steps:

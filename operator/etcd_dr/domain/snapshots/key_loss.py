@@ -65,9 +65,10 @@ class KeyLoss(StoredRecord):
     """The number of deleted keys that are not counted in any other field."""
     object_keys: NonNegativeInt = 0
     """The number of Kubernetes keys that were deleted in the same period, or 0 if there were only a few."""
-    encrypted_names: str | None = None
-    """The names that `prefixes` omits, separated by newlines, encoded with `stages` and then with base64."""
-    stages: tuple[StageFacts, ...] = ()
+    encrypted_names: str | None = Field(default=None, exclude_if=lambda value: value is None)
+    """Written by earlier releases in place of `sealed`: the names that `prefixes` omits, separated by newlines, encoded
+    with `stages` and then with base64."""
+    stages: tuple[StageFacts, ...] = Field(default=(), exclude_if=lambda value: not value)
     """The compression and encryption of `encrypted_names`."""
 
     @property

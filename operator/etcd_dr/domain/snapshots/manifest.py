@@ -21,7 +21,10 @@ from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.records import StoredRecord, share_if_equal
+from etcd_dr.domain.sealed import SealableRecord, hide_text
+from etcd_dr.domain.sealed import StageFacts as StageFacts  # noqa: PLC0414 - part of this module's interface
 from etcd_dr.domain.snapshots.ancestry import Ancestry, StoredSnapshotId, validate_year
+from etcd_dr.domain.snapshots.retention_record import StoreRetention
 from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
 from etcd_dr.domain.usage import StoredUsage
 
@@ -98,17 +101,6 @@ class DatabaseFacts(StoredRecord):
             for entry in self.misrecorded or ()
             if entry.is_really in kinds and (member_id := parse_etcd_id(entry.id)) is not None
         )
-
-
-class StageFacts(StoredRecord):
-    """A stage is a transformation that was applied to the snapshot file. etcd-dr uses `zstd` for compression (with the
-    `level` parameter) and `age` for encryption (with the `recipients` parameter). External backups can also use
-    compression formats such as `gzip` and `xz`, and the container formats `zip`, `tar`, `padded` and `framed`. For a
-    container format, the `start` and `bytes` parameters give the offset and size of the database. If the first stage is
-    `no-trailer`, the reader must append the SHA-256 of the database."""
-
-    name: str
-    parameters: Mapping[str, str | int | tuple[str, ...]] = Field(default_factory=dict)
 
 
 def recipients_of(stages: Sequence[StageFacts]) -> frozenset[str]:
@@ -297,7 +289,7 @@ class ComparedChanges(StoredRecord):
         return self.after if self.agrees else None
 
 
-class Manifest(StoredRecord):
+class Manifest(SealableRecord):
     """The manifest describes a committed snapshot. It contains all the metadata needed for recovery and retention, so
     etcd-dr can look up this information without reading the snapshot's data."""
 
@@ -363,6 +355,10 @@ class Manifest(StoredRecord):
     """The result of comparing the change log with this snapshot, or None if this process recorded no change log."""
     usage: StoredUsage | None = Field(default=None, exclude_if=lambda value: value is None)
     """The database usage by key prefix, or None if an earlier release took the snapshot."""
+    retention: Annotated[tuple[StoreRetention, ...], AfterValidator(share_if_equal)] = Field(
+        default=(), exclude_if=lambda value: not value
+    )
+    """The retention settings of the cluster's stores, starting with the main store. Empty if they are unknown."""
     verifications_at_commit: Mapping[str, dict[str, Any]] = Field(default_factory=dict, alias="proofs_at_commit")
     """Copies of the verification results that were written before the manifest, keyed by object name.
 
@@ -377,6 +373,18 @@ class Manifest(StoredRecord):
     @property
     def is_encrypted(self) -> bool:
         return any(stage.name == "age" for stage in self.stages)
+
+    @property
+    def hides_names(self) -> bool:
+        """Whether the snapshot is encrypted, and was taken without `snapshot.plaintext_names`."""
+        return self.is_encrypted and not (self.usage is not None and self.usage.has_names)
+
+    def without_names(self) -> Manifest:
+        return self.replace(
+            sealed=None,
+            expects=self.expects.without_names() if self.expects is not None else None,
+            key_files=tuple(trial.replace(problem=hide_text(trial.problem)) for trial in self.key_files),
+        )
 
     @property
     def members(self) -> tuple[Member, ...]:

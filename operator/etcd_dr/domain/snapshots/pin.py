@@ -9,6 +9,7 @@ from typing import Annotated, Any, ClassVar, Literal
 from pydantic import AwareDatetime, BeforeValidator, Field, ValidationError
 
 from etcd_dr.domain.records import StoredRecord
+from etcd_dr.domain.sealed import SealableRecord
 from etcd_dr.domain.snapshots.key_loss import KeyLoss
 
 _NAMESPACE = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")  # An RFC 1123 label.
@@ -37,10 +38,10 @@ def _parse_key_loss(value: Any) -> KeyLoss | None:
         return None
 
 
-class KeyCountDrop(StoredRecord):
+class KeyCountDrop(SealableRecord):
     """The number of keys before and after a mass deletion, with the time of each count. `namespaces` lists the
     namespaces that lost the most keys, starting with the largest loss. It is empty until a snapshot of the remaining
-    data exists."""
+    data exists, and if the names are encrypted."""
 
     keys_before: int
     before_at: AwareDatetime
@@ -51,6 +52,9 @@ class KeyCountDrop(StoredRecord):
         default=None, exclude_if=lambda value: value is None
     )
     """The deleted keys that are not Kubernetes objects, or None if no such keys are known."""
+
+    def without_names(self) -> KeyCountDrop:
+        return self.replace(sealed=None, namespaces=(), key_loss=self.key_loss and self.key_loss.without_names())
 
     @property
     def lost(self) -> int:

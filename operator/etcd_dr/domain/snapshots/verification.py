@@ -170,6 +170,15 @@ class Verification(StoredRecord):
     def passed(self) -> bool:
         return self.result is VerificationResult.PASSED
 
+    def without_names(self) -> Verification:
+        """Return the result for a snapshot whose manifest hides names. Repeating the check shows the omitted values."""
+        readable = self.replace(expects=self.expects and self.expects.without_names())
+        if self.failed_dry_run is None:
+            return readable
+        check = self.failed_dry_run.reason.partition(":")[0]
+        failure = self.failed_dry_run.replace(reason=f"{check}: the cause is not stored, because it can contain names")
+        return readable.replace(failed_dry_run=failure, detail="a dry run of a restore failed")
+
     def if_untrusted(self) -> Verification | None:
         """A failure counts, because a drill on a machine without the signing key can find real damage."""
         return None if self.passed else self.replace(expects=None)

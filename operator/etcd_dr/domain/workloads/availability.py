@@ -8,6 +8,7 @@ from typing import Self
 
 from pydantic import AwareDatetime, BaseModel, ConfigDict, Field
 
+from etcd_dr.domain.sealed import hide_text
 from etcd_dr.domain.text import escape_unprintable, format_count, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
@@ -60,7 +61,7 @@ class WorkloadAvailability(_AvailabilityRecord):
         return self.model_copy(update={"workloads": tuple(ordered), "expected": len(ordered), **counts})
 
     def without_names(self) -> Self:
-        return self.model_copy(update={"workloads": ()})
+        return self.model_copy(update={"workloads": (), "problem": hide_text(self.problem), "notes": ()})
 
     @property
     def is_complete(self) -> bool:

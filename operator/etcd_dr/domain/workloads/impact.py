@@ -8,6 +8,8 @@ from typing import Self
 
 from pydantic import BaseModel, ConfigDict, Field
 
+from etcd_dr.domain.sealed import hide_text
+
 DATA_DESTRUCTION_CHECK = "workloads.data"
 
 
@@ -102,11 +104,13 @@ class WorkloadImpact(_ImpactRecord):
         return hashlib.sha256("\n".join(sorted(obj.model_dump_json() for obj in self.destroyed)).encode()).hexdigest()
 
     def without_names(self) -> Self:
-        """Return a copy with only the number of objects in each list."""
+        """Return a copy with only the number of objects in each list. The notes can quote any error."""
+        notes = tuple(map(hide_text, self.notes))
         if not (self.effects or self.edits or self.other_changes) or self.withheld is not None:
-            return self
+            return self.model_copy(update={"notes": notes})
         return self.model_copy(
             update={
+                "notes": notes,
                 "effects": tuple(group.model_copy(update={"objects": ()}) for group in self.effects),
                 "edits": (),
                 "other_changes": {},

@@ -14,6 +14,7 @@ from functools import partial
 from etcd_dr.domain.recovery.execution.journal import (
     MAX_PLAN_BYTES,
     JournalProgress,
+    common_prefix_length,
     entry_name,
     is_recovery_id,
     is_report_name,
@@ -102,7 +103,7 @@ def _records_to_copy(
 
     existing = UnverifiedJournal(destination.archive)
     existing_entries = read_remote_entries(existing, recovery_id, local=entries)
-    if existing_entries != entries[: len(existing_entries)]:
+    if common_prefix_length(existing_entries, entries) < len(existing_entries):
         raise journal_damaged_error(
             f"the journal of recovery {recovery_id} differs from the journal in {journal.location}",
             subject=existing.location,

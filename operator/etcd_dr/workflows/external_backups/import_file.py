@@ -276,7 +276,8 @@ class FileImport:
         stored = copy.read_back_result.to_verification(at=context.clock.now(), plain_digest=self.digests.file)
         verifications = (stored, intact, *self.compare_live(status))
         manifest = self.build_manifest(snapshot_id, time, status, copy, seconds=context.clock.monotonic() - started)
-        snapshot = commit_snapshot(self.dependencies.archive, manifest, verifications)
+        encoder = self.dependencies.encoder if manifest.watched is None else None
+        snapshot = commit_snapshot(self.dependencies.archive, manifest, verifications, encoder=encoder)
         if not snapshot.signature.is_acceptable:
             self.warnings.append(sign_elsewhere_hint(manifest.cluster, manifest.id))
         return self._outcome(snapshot, event=self.event)

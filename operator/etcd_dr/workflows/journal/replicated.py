@@ -29,6 +29,7 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.fallback import read_all_stores, report_skipped
+from etcd_dr.workflows.journal.sealing import PLAINTEXT_NAMES, JournalSealer
 from etcd_dr.workflows.journal.store import UnverifiedJournal, other_run_error, read_remote_entries, require_plan
 from etcd_dr.workflows.store_writes import STORE_FAILURES, all_writes_failed_error, retry_store
 
@@ -61,15 +62,13 @@ class ReplicatedJournal:
         local: JournalStore,
         *,
         trust_unsigned: Collection[str] = (),
-        withholds_names: bool = False,
+        sealer: JournalSealer = PLAINTEXT_NAMES,
     ) -> None:
         self._archive = archive
         self._local = local
         self._mutex = threading.Lock()
         self._replicas = {
-            store.name: _JournalReplica(
-                store, UnverifiedJournal(store, trust_unsigned=trust_unsigned, withholds_names=withholds_names)
-            )
+            store.name: _JournalReplica(store, UnverifiedJournal(store, trust_unsigned=trust_unsigned, sealer=sealer))
             for store in archive.per_store
         }
         self._usable: set[str] = set()

@@ -15,7 +15,7 @@ The copy in the store allows any machine to resume a recovery.
 - Plans and entries in the store are signed, because they control actions on the nodes. Local records are always
   trusted. A record that exists only in the store needs a trusted signature, unless the user explicitly trusts the
   recovery ID.
-- The store is not encrypted. If the snapshots are, its records omit the names of Kubernetes objects and other keys.
+- The store is not encrypted. If the snapshots are, so are the names in its records (`sealing.py`).
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ from etcd_dr.domain.recovery.execution.journal import (
     entry_number,
     is_recovery_id,
     is_report_name,
+    is_same_record,
     journal_damaged_error,
     validate_entries,
 )
@@ -63,6 +64,7 @@ from etcd_dr.ports.context import Context, Level
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.object_store import StoreEntry
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.journal.sealing import PLAINTEXT_NAMES, JournalSealer
 
 _INITIAL_BACKOFF_SECONDS = 5.0
 _MAX_BACKOFF_SECONDS = 120.0
@@ -296,7 +298,7 @@ class UnverifiedJournal:
     `require_trusted` before you act on them, or use `StoreJournal`.
 
     A journal with more than `max_entries` entries is treated as damaged. `trust_unsigned` lists the IDs of recoveries
-    that the user trusts without a signature. `withholds_names` omits the names of objects and keys from new records.
+    that the user trusts without a signature. `sealer` encrypts the names in new records.
     """
 
     def __init__(
@@ -305,9 +307,9 @@ class UnverifiedJournal:
         *,
         max_entries: int | None = None,
         trust_unsigned: Collection[str] = (),
-        withholds_names: bool = False,
+        sealer: JournalSealer = PLAINTEXT_NAMES,
     ) -> None:
-        self._withholds_names = withholds_names
+        self._sealer = sealer
         self._archive = archive
         self._store = archive.store
         self._layout = archive.layout
@@ -363,7 +365,7 @@ class UnverifiedJournal:
     def put_report(self, recovery_id: str, name: str, body: bytes, *, without_names: bytes = b"") -> None:
         if not is_report_name(name):
             raise UsageError("invalid report name", subject=name[:80])
-        body = without_names if self._withholds_names else body
+        body = without_names if self._sealer.hides_names else body
         self._store.put(f"{self._folder(recovery_id)}{name}", body, if_absent=False)
 
     def is_trusted(self, recovery_id: str) -> bool:
@@ -425,16 +427,26 @@ class UnverifiedJournal:
         return f"{self._layout.recoveries}{recovery_id}/"
 
     def _write_once(self, key: str, record: Plan | JournalEntry, *, limit_bytes: int, description: str) -> None:
+        stored = self._sealer.seal(record, limit_bytes=limit_bytes)
         try:
-            stored = record.without_names() if self._withholds_names else record
             self._archive.write_once(key, stored, limit_bytes=limit_bytes)
         except ObjectExists as error:
+            if self._has_other_form(key, record, limit_bytes=limit_bytes):
+                return
             raise Busy(
                 "this recovery was also run on another machine or with another state directory, and the store "
                 f"already contains {description}",
                 subject=self._store.url(key),
                 next_step=hint("Check the progress of the recovery:", ShellCommand("etcd-dr recover status")),
             ) from error
+
+    def _has_other_form(self, key: str, record: Plan | JournalEntry, *, limit_bytes: int) -> bool:
+        """Return whether an earlier process has stored the same record. Each encryption produces other bytes."""
+        try:
+            existing = self._archive.read(type(record), key, limit_bytes=limit_bytes).record
+        except ManifestInvalid:
+            return False
+        return existing is not None and existing.sealed is not None and is_same_record(existing, record)
 
 
 class StoreJournal(UnverifiedJournal):

@@ -36,7 +36,7 @@ def find_unfinished_recovery(
     local_entries = dict(_read_journals(local))
     if archive is not None and stored is not None and not stored.state.is_over:
         entries = local_entries.pop(stored.recovery_id, ())
-        if entries and entries[-1].at > stored.changed_at:
+        if entries and entries[-1].at >= stored.changed_at:  # The local messages are never encrypted.
             with suppress(EtcdDrError):
                 stored = MonitoredRecovery.of(entries, lock=read_lock(archive))
         if not stored.state.is_over:

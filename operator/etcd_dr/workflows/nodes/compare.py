@@ -49,6 +49,7 @@ from etcd_dr.ports.control_plane import ControlPlane, InspectableNode, Node
 from etcd_dr.ports.encryption_at_rest import ListKeys
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.control_plane_files import try_read_control_plane_files
+from etcd_dr.workflows.sealing import Unsealer
 
 _INSPECT_TIMEOUT_SECONDS = 10.0
 _DEFAULT_API_SERVER_MANIFEST = "/etc/kubernetes/manifests/kube-apiserver.yaml"
@@ -282,6 +283,7 @@ class RestoreEnvironment:
     list_keys: ListKeys | None = None
     login: LoginIdentity | None = None
     """The etcd credentials in use. If None, they are derived from `target`."""
+    unsealer: Unsealer | None = None
 
 
 EnvironmentComparison = Callable[[Snapshot, RestoreEnvironment], Iterator[EnvironmentDifference]]
@@ -309,6 +311,8 @@ def _compare_kubernetes_state(snapshot: Snapshot, environment: RestoreEnvironmen
 
 
 def compare_environment(snapshot: Snapshot, environment: RestoreEnvironment) -> tuple[EnvironmentDifference, ...]:
+    if environment.unsealer is not None:
+        snapshot = environment.unsealer.unseal_snapshot(snapshot)
     differences: list[EnvironmentDifference] = []
     # The nodes' files matter even if the etcd data does not come from the snapshot.
     comparisons: Sequence[EnvironmentComparison] = (

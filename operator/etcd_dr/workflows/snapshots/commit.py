@@ -3,6 +3,7 @@
 - Store access, encryption recipients and required encryption tools are checked before the database is read, because
   reading takes minutes and puts load on the member.
 - Verification results are written before the manifest, so a snapshot never appears without them.
+- If the snapshot is encrypted, so are the names in its manifest. Its verification results omit them.
 - The manifest is written with put-if-absent. Its `commit` field records whether the store enforced that condition.
 - A write whose response is lost is considered successful if the stored object has the expected content.
 - If writing the manifest fails, the data is normally kept, because the write may have succeeded despite the error. A
@@ -23,6 +24,7 @@ from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.signatures import UNSIGNED
 from etcd_dr.domain.snapshots.manifest import (
+    MAX_MANIFEST_BYTES,
     DatabaseFacts,
     Manifest,
     MisrecordedEntry,
@@ -37,8 +39,9 @@ from etcd_dr.domain.usage import StoredUsage
 from etcd_dr.errors import Busy, Cancelled, ManifestInvalid, ObjectMissing, StoreError, StoreFull
 from etcd_dr.ports.codec import Encoder
 from etcd_dr.ports.context import Context
-from etcd_dr.workflows.archive import Archive, read_unreferenced_snapshots, record_newest_snapshot
+from etcd_dr.workflows.archive import Archive, has_been_signed, read_unreferenced_snapshots, record_newest_snapshot
 from etcd_dr.workflows.dependencies import ensure_configured
+from etcd_dr.workflows.sealing import seal
 
 
 class StoreCheckDependencies(Protocol):
@@ -73,14 +76,19 @@ def commit_snapshot(
     manifest: Manifest,
     verifications: Sequence[Verification],
     *,
+    encoder: Encoder | None = None,
     confirm: Callable[[Manifest], object] | None = None,
 ) -> Snapshot:
     """Write an uploaded snapshot's verification results and manifest, and return the snapshot.
+
+    `encoder` encrypts the names in the manifest of an encrypted snapshot. Without it, they are omitted.
 
     `confirm` is called just before the manifest is written. The snapshot's folder is removed if a verification result
     cannot be written, or if `confirm` raises Busy, Cancelled or StoreFull. Raises ObjectExists if a different manifest
     already exists.
     """
+    if manifest.hides_names:
+        verifications = [verification.without_names() for verification in verifications]
     written = {}
     try:
         for verification in verifications:
@@ -92,6 +100,8 @@ def commit_snapshot(
         raise
     previous = read_unreferenced_snapshots(archive) if archive.store.signatures.public_key else ()
     manifest = manifest.replace(verifications_at_commit=written, previous=previous)
+    if manifest.hides_names:
+        manifest = seal(manifest, encoder, limit_bytes=MAX_MANIFEST_BYTES // 2)  # A slot's decision contains it.
     if confirm is not None:
         try:
             confirm(manifest)
@@ -105,7 +115,9 @@ def commit_snapshot(
             discard_folder(archive, manifest.snapshot_id)
         raise
     signatures = archive.store.signatures
-    return Snapshot.of(manifest, tuple(verifications), signature=signatures.trusts(signatures.public_key) or UNSIGNED)
+    is_rejected = not signatures.public_key and has_been_signed(archive)
+    signature = UNSIGNED if is_rejected else signatures.trusts(signatures.public_key) or UNSIGNED
+    return Snapshot.of(manifest, tuple(verifications), signature=signature)
 
 
 def put_manifest(archive: Archive, manifest: Manifest) -> None:
@@ -118,9 +130,20 @@ def put_manifest(archive: Archive, manifest: Manifest) -> None:
 
 
 def write_verification(archive: Archive, snapshot_id: SnapshotId, verification: Verification) -> VerificationName:
+    readable = verification.without_names()
+    if readable != verification and _hides_names(archive, snapshot_id):
+        verification = readable
     name = VerificationName(verification.level, verification.at, archive.context.tokens.token())
     archive.write_once(f"{archive.layout.verifications(snapshot_id)}{name}", verification)
     return name
+
+
+def _hides_names(archive: Archive, snapshot_id: SnapshotId) -> bool:
+    try:
+        manifest = archive.read(Manifest, archive.layout.manifest(snapshot_id)).record
+    except (ObjectMissing, ManifestInvalid):
+        return True
+    return manifest is None or manifest.hides_names
 
 
 def record_verifications(

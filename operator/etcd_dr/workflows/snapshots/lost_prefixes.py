@@ -1,36 +1,41 @@
-"""Encrypts and decrypts the key prefixes in a mass deletion's pin, because the pin itself is not encrypted."""
+"""Encrypts and decrypts the namespaces and key prefixes in a mass deletion's pin."""
 
 from __future__ import annotations
 
-import base64
+from dataclasses import replace
 
-from etcd_dr.domain.records import canonical_json
+from etcd_dr.domain.sealed import SealedValues
 from etcd_dr.domain.snapshots.key_loss import KeyLoss, LostPrefix
-from etcd_dr.ports.codec import Decoder, Encoder
+from etcd_dr.domain.snapshots.mass_deletion import MassDeletion
+from etcd_dr.domain.snapshots.pin import KeyCountDrop
+from etcd_dr.ports.codec import Encoder
+from etcd_dr.workflows.sealing import Unsealer, seal
 
-_MAX_BYTES = 32 << 10  # Many recipients must not make the pin too large to read.
-
-
-def encrypt_prefixes(loss: KeyLoss, encoder: Encoder) -> KeyLoss:
-    if not loss.names:
-        return loss
-    names = "\n".join(entry.prefix or "" for entry in loss.prefixes)
-    encoded = bytearray()
-    encoder.encode(iter([names.encode()]), encoded.extend)
-    hidden = loss.without_names()
-    encrypted = hidden.replace(encrypted_names=base64.b64encode(encoded).decode(), stages=encoder.stages)
-    return encrypted if len(canonical_json(encrypted)) <= _MAX_BYTES else hidden
+_MAX_BYTES = 40 << 10  # Many recipients must not make the pin too large to read.
 
 
-def decrypt_prefixes(loss: KeyLoss, decoder: Decoder) -> KeyLoss:
-    """Return the loss with its prefixes. Raises the decoder's errors, or ValueError if the names are invalid."""
+def seal_drop(drop: KeyCountDrop, encoder: Encoder) -> KeyCountDrop:
+    return seal(drop, encoder, limit_bytes=_MAX_BYTES)
+
+
+def unseal_deletion(deletion: MassDeletion, unsealer: Unsealer) -> MassDeletion:
+    """Decrypt the names if possible. A failure must not hide the deletion."""
+    drop = unsealer.unseal(deletion.drop)
+    loss = deletion.key_loss if drop is deletion.drop else drop.key_loss
+    return replace(deletion, drop=drop, key_loss=loss and _with_earlier_names(loss, unsealer))
+
+
+def _with_earlier_names(loss: KeyLoss, unsealer: Unsealer) -> KeyLoss:
+    """Decrypt the prefixes in the pin of an earlier release."""
     if loss.encrypted_names is None:
         return loss
-    names = bytearray()
-    chunks = iter([base64.b64decode(loss.encrypted_names)])
-    decoder.decode(chunks, names.extend, stages=loss.stages, subject="the pin", limit_bytes=_MAX_BYTES)
-    prefixes = tuple(
-        LostPrefix(prefix=name, keys=entry.keys, revision=entry.revision)
-        for name, entry in zip(names.decode().split("\n"), loss.prefixes, strict=True)
-    )
-    return loss.replace(prefixes=prefixes)
+    names = unsealer.decrypt(SealedValues(stages=loss.stages, data=loss.encrypted_names))
+    if names is None:
+        return loss
+    try:
+        pairs = zip(names.decode().split("\n"), loss.prefixes, strict=True)
+        return loss.replace(
+            prefixes=tuple(LostPrefix(prefix=name, keys=e.keys, revision=e.revision) for name, e in pairs)
+        )
+    except ValueError:
+        return loss

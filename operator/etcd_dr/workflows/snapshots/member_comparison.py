@@ -19,7 +19,6 @@ from etcd_dr.workflows.snapshots.database import CURRENT_REVISION, format_revisi
 _KEY_BUCKET = b"key"
 _TOMBSTONE_BYTES = 18  # revision.go: 8 bytes main, '_', 8 bytes sub, and 't' for a deletion
 _CANCEL_CHECK_RECORDS = 10_000
-_MAX_REPORTED_KEYS = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,12 +52,11 @@ class MemberComparison:
         member_values = self.running.admin.sample_keys(keys, revision=revision, deadline=self.deadline)
         different, has_marker = _compare_keys(self.plain, keys, member_values, stop=self.stop)
         checks.append(self._check_key_count(has_marker=has_marker))
-        examples = ", ".join(repr(key)[:80] for key in different[:_MAX_REPORTED_KEYS])
         detail = f"{format_count(len(keys), 'sampled key')} {singular_or_plural(len(keys), 'matches', 'match')}"
-        if different:
+        if different:  # The result is stored unencrypted, so it does not name the keys.
             detail = (
                 f"{len(different)} of {format_count(len(keys), 'sampled key')} "
-                f"{singular_or_plural(len(different), 'differs', 'differ')}: {examples}"
+                f"{singular_or_plural(len(different), 'differs', 'differ')}"
             )
         checks.append(DrillCheck("sample", detail, passed=not different))
         return checks, len(keys)

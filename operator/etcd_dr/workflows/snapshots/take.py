@@ -1,6 +1,6 @@
 """Takes a snapshot, from choosing a member to committing the manifest.
 
-1. Remove scratch files left by killed processes.
+1. Check that the snapshot can be encrypted and signed.
 2. Collect the control-plane files, if any are configured (control_plane_files.py), and read the earlier backups
    (ancestry.py).
 3. Query the members and choose the source member (domain/snapshots/member_choice.py).
@@ -35,12 +35,14 @@ from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.members.v2_keys import MIGRATION_HINT, NOT_COVERED
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.platforms import platform_of_source
+from etcd_dr.domain.retention.records import with_retention_facts
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.snapshots.ancestry import Relation
 from etcd_dr.domain.snapshots.clones import CLONE_HINT, describe_clone, describe_move
 from etcd_dr.domain.snapshots.key_files import find_key_file_problem
 from etcd_dr.domain.snapshots.manifest import ControlPlaneFilesFacts, KeyFileTrial, Manifest, SourceFacts
 from etcd_dr.domain.snapshots.member_choice import MemberChoice, RankedMember, choose_member, no_candidate_error
+from etcd_dr.domain.snapshots.retention_record import StoreRetention
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification, VerificationResult
 from etcd_dr.domain.snapshots.version_changes import with_manifest_versions
@@ -136,6 +138,7 @@ class TakeSnapshotRequest:
     accept_new_cluster_id: bool = False
     platform: str = "etcd"
     is_data_chosen: bool = True
+    retention: tuple[StoreRetention, ...] = ()
 
     @property
     def confirms_data(self) -> bool:
@@ -208,10 +211,8 @@ class _SnapshotRun:
     """The configured endpoint of each member that responded."""
 
     def run(self) -> SnapshotOutcome:
-        ensure_configured(self.dependencies.connector, self.dependencies.encoder)
+        ensure_configured(self.dependencies.connector, self.dependencies.encoder)  # 1
         self.dependencies.archive.store.signatures.check_can_sign()
-        for name in self.dependencies.scratch.sweep():  # 1
-            self.dependencies.archive.emit("scratch.swept", level="warning", file=name)
         self.control_plane_files = self._gather_control_plane_files()  # 2
         self.predecessors = Predecessors.read(self.dependencies.archive)
         choice, member_list, received = self._receive()  # 3 to 5
@@ -491,6 +492,7 @@ class _SnapshotRun:
             dependencies.archive,
             self._with_ancestry(self._manifest(received, member_list, control_plane_files, may_lag=may_lag)),
             received.verifications,
+            encoder=dependencies.encoder,
             confirm=self.hooks.confirm,
         )
         self.phases.append(Phase("committing", self._seconds_since(started)))
@@ -526,7 +528,8 @@ class _SnapshotRun:
         )
         is_unintended = ancestry.fork is not None and ancestry.fork.cause.is_unintended and not manifest.is_confirmed
         has_diverged = is_unintended and ancestry.relation is Relation.FORKS
-        return manifest.replace(ancestry=ancestry, diverges_from=ancestry.parent if has_diverged else None)
+        manifest = manifest.replace(ancestry=ancestry, diverges_from=ancestry.parent if has_diverged else None)
+        return with_retention_facts(manifest, self.predecessors.catalog, self.request.retention)
 
     def _warn_of_ancestry(self, snapshot: Snapshot) -> None:
         if snapshot.summary.is_clone:

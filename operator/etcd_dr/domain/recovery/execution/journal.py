@@ -26,7 +26,9 @@ from pydantic import AwareDatetime, BaseModel, Field, ValidationError
 from etcd_dr.domain.clients.impact import ClientImpact
 from etcd_dr.domain.records import canonical_json, invalid_record, parse_versioned
 from etcd_dr.domain.recovery.data_loss.losses import RecoveryRecord
+from etcd_dr.domain.recovery.execution.named_facts import STEP_INPUTS, hide_named_facts
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.sealed import HIDDEN, SealableRecord, hide_text
 from etcd_dr.domain.workloads.expected import EXPECTED_WORKLOADS_FACT, ExpectedWorkloads
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.errors import JournalDamaged, ManifestInvalid, ManifestVersionUnknown
@@ -70,7 +72,11 @@ class EntryKind(StrEnum):
     ABORTED = "aborted"
 
 
-class JournalEntry(RecoveryRecord):
+_QUOTING_THE_PLAN = (EntryKind.BEGUN, EntryKind.INTENT, EntryKind.UNDO_INTENT)
+"""The detail of these entries is a title from the plan. Any other detail can quote etcd, a node or Kubernetes."""
+
+
+class JournalEntry(RecoveryRecord, SealableRecord):
     """An entry in the recovery journal. The `step` field is empty if the entry applies to the entire recovery. The `at`
     field is a UTC timestamp from the machine that wrote the entry."""
 
@@ -86,15 +92,31 @@ class JournalEntry(RecoveryRecord):
     facts: StepFacts = Field(default_factory=dict)
     """The results of the step, such as digests, IDs and the names of directories that were moved aside."""
 
-    def without_names(self) -> JournalEntry:
-        """Return the entry without the names of Kubernetes objects and other clients' keys, like `Plan.without_names`."""
+    def without_names(self, *, keep_step_inputs: bool = False) -> JournalEntry:
+        """Return the entry without its message, and without the names in its facts.
+
+        With `keep_step_inputs`, the result has everything that the steps need to resume or abort the recovery.
+        """
         facts = dict(self.facts)
         if NAMELESS_DIGEST_FACT in facts:
             facts["plan_digest"] = facts[NAMELESS_DIGEST_FACT]
         for name, kind in _NAMING_FACTS.items():
             with suppress(KeyError, ValidationError):  # Other steps have facts with the same names.
                 facts[name] = kind.model_validate_json(str(facts[name])).without_names().model_dump_json()
-        return self.replace(facts=facts)
+        facts = hide_named_facts(facts, keep_step_inputs=keep_step_inputs)
+        return self.replace(sealed=None, detail=self._readable_detail, facts=facts)
+
+    @property
+    def _readable_detail(self) -> str:
+        if self.kind in _QUOTING_THE_PLAN and STALE_FACT not in self.facts:
+            return self.detail
+        if error_code := self.facts.get("error_code"):
+            return f"{error_code} (the message is encrypted)"
+        return hide_text(self.detail)
+
+    @property
+    def lacks_step_inputs(self) -> bool:
+        return any(self.facts.get(name) == HIDDEN for name in STEP_INPUTS)
 
 
 class RecoveryState(StrEnum):
@@ -254,10 +276,15 @@ def validate_entries(entries: Iterable[JournalEntry], *, recovery_id: str, subje
     return ordered
 
 
+def is_same_record(first: Plan | JournalEntry, second: Plan | JournalEntry) -> bool:
+    """Compare two records as they are stored, even if only one of them has names."""
+    return first == second or canonical_json(first.without_names()) == canonical_json(second.without_names())
+
+
 def common_prefix_length(first: Sequence[JournalEntry], second: Sequence[JournalEntry]) -> int:
     """Return the number of leading entries that two journals have in common, even if only one of them has names."""
     for index, (left, right) in enumerate(zip(first, second, strict=False)):
-        if left != right and left.without_names() != right.without_names():
+        if not is_same_record(left, right):
             return index
     return min(len(first), len(second))
 
