@@ -36,10 +36,12 @@ refer to Kubernetes objects, because the Kubernetes API may be down during a rec
 - **Unknown and duplicate keys** are rejected, because a typo could silently disable backups. Up to 50 errors are
   reported together. Error messages include the path of the key, but never include secret values.
 - **Durations** require a unit: `30s`, `5m`, `1h30m`, `7d`, `2w`, `90 min`, `PT6H`. Months and years are not supported.
+  A fraction needs a decimal point (`1.5h`).
   Settings that are usually specified in days (`keep_within`, `change_log.retention`) reject `6m`, because it could mean
   months or minutes. Use `180d` or `6min` instead.
 - **Numbers** must be plain numeric values. `yes` is not accepted as 1, and `010` is rejected because YAML
-  reads it as the octal notation for 8.
+  reads it as the octal notation for 8. A count such as `1.000` is rejected as ambiguous. An underscore can separate
+  thousands.
 - **Strings** that look like a number or a boolean must be quoted: `name: "123"`.
 - **Lists** with one entry can be written as a single value: `recipients: age1…`.
 - **Cron expressions** that start with `*` or `@` must be quoted: `cron: "*/30 * * * *"`. An interval such as

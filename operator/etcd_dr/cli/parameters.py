@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import math
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from pathlib import Path
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 import click
 
 from etcd_dr.domain.flags import TIME_FORMATS, TRUST_UNSIGNED_HELP, FlagField
+from etcd_dr.domain.numbers import has_stray_underscore
 from etcd_dr.domain.text import format_duration
 from etcd_dr.errors import UsageError
 from etcd_dr.redaction import REDACTED, is_key_instead_of_path
@@ -65,7 +67,7 @@ class Option(click.Option):
 
 
 class BoundedNumber(click.ParamType[float]):
-    """A number with a lower bound. Unlike `click.FloatRange`, this type rejects `nan`."""
+    """A number with a lower bound. Unlike `click.FloatRange`, this type rejects `nan`, `inf` and `1_5`."""
 
     name = "number"
 
@@ -77,6 +79,8 @@ class BoundedNumber(click.ParamType[float]):
         try:
             number = self.number_type(str(value).encode("ascii"))  # `int` and `float` accept non-ASCII digits.
         except ValueError:
+            number = math.inf
+        if abs(number) == math.inf or has_stray_underscore(str(value).strip()):
             self.fail(f"{value!r} is not a valid {'integer' if self.number_type is int else 'number'}", param, ctx)
         if not number >= self.minimum:
             self.fail(f"must be at least {self.minimum}", param, ctx)

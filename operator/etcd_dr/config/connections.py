@@ -79,6 +79,10 @@ class EtcdSection(Section):
         return self.kubeadm and not (self.endpoints and self.cacert and self.cert)
 
 
+_HOST_AND_PORT = re.compile(r"\w+://(\[[^]\s]+\]|[^][/?#:\s]+):\d+/?")
+"""`urlsplit` alone would ignore a query, a fragment, tabs, line breaks, and any text next to an IPv6 address."""
+
+
 def _check_endpoint(endpoint: str) -> None:
     if corrected := suggest_ipv6_brackets(endpoint):
         raise ValueError(f"invalid endpoint {endpoint!r}: an IPv6 address must be enclosed in brackets: {corrected}")
@@ -89,7 +93,7 @@ def _check_endpoint(endpoint: str) -> None:
         raise ValueError(f"invalid endpoint {endpoint!r}: {error}") from error
     if "@" in parts.netloc:
         raise ValueError("an endpoint must not contain credentials; use username and password_file")
-    if parts.scheme not in ("http", "https") or not parts.hostname or port is None or parts.path not in ("", "/"):
+    if parts.scheme not in ("http", "https") or port is None or not _HOST_AND_PORT.fullmatch(endpoint.strip()):
         raise ValueError(f"invalid endpoint {endpoint!r}; use {_suggest_endpoint(endpoint)}")
 
 

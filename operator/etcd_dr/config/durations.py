@@ -30,6 +30,9 @@ _CALENDAR_UNITS = {
 }
 _DURATION_PART = re.compile(r"(?<!\d)(\d+(?:\.\d+)?)([A-Za-z]+)", re.ASCII)
 _DURATION = re.compile(r"(?:\d+(?:\.\d+)?[A-Za-z]+)+", re.ASCII)
+_SEPARATOR = re.compile(r"(?<=[A-Za-z])(?:,\s*|\s+)(?:and\s+)?(?=\d)|(?<=\d)\s+(?=[A-Za-z])", re.ASCII)
+"""Matches what may separate two parts of a duration, or a number and its unit."""
+_DECIMAL_COMMA = re.compile(r"(?<=\d),(?=\d\d?(?!\d))", re.ASCII)
 _MAX_PLAUSIBLE_MONTHS = 120
 """The largest number with the unit `m` that a user might intend as months in a retention period.
 
@@ -76,7 +79,9 @@ def parse_long_duration(text: str) -> timedelta:
 
 
 def _split_duration(text: str) -> list[tuple[str, str]]:
-    compact = re.sub(r"\band\b|[\s,]", "", text)
+    compact = _SEPARATOR.sub("", " ".join(text.split()))
+    if _DURATION.fullmatch(corrected := _DECIMAL_COMMA.sub(".", compact)) and corrected != compact:
+        raise CorrectableValue(f"invalid duration {text[:40]!r}: decimals need a point; use {corrected[:40]}")
     if iso := _ISO_DURATION.fullmatch(compact):
         compact = "".join(
             f"{count}{unit}" for count, unit in zip(iso.groups(), ("w", "d", "h", "min", "s"), strict=True) if count

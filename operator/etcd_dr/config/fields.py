@@ -33,6 +33,7 @@ from pydantic import (
 )
 
 from etcd_dr.domain.layout import is_cluster_name
+from etcd_dr.domain.numbers import has_stray_underscore, may_mean_thousands
 from etcd_dr.domain.text import join_host_port
 from etcd_dr.domain.validation_messages import describe_validation_errors
 from etcd_dr.redaction import REDACTED, is_key_instead_of_path, path_or_redacted
@@ -41,6 +42,7 @@ _VARIABLE_OR_URL = re.compile(r"\$(\{\w+\}|\(\w+\)|[A-Z_]{2,})|^[a-z]+://")
 CONFIG_DIRECTORY = "directory"
 Count = Annotated[int, Field(ge=0)]
 _SIZE = re.compile(r"(\d+(?:\.\d+)?) ?([KMG])i?B?", re.IGNORECASE | re.ASCII)
+_LISTEN_HOST = re.compile(r"[^][/\s]*|\[[^][/\s]+\]")
 _LIST_SEPARATOR = re.compile(r"[,;\n]|:(?=/(?!/))")
 """Matches list separators in an environment variable, as in `/opt/a,/opt/b` or `/opt/a:/opt/b`."""
 STRAY_CHARACTERS = " \t\r\n\v\f\u00a0\u200b\ufeff\"'`\u2018\u2019\u201c\u201d\u201e"
@@ -137,6 +139,15 @@ def _reject_boolean(value: object) -> object:
     return value
 
 
+def _reject_misleading_number(value: object, *, is_integer: bool = False) -> object:
+    text = value.strip() if isinstance(value, str) else ""
+    if has_stray_underscore(text):
+        raise ValueError("must be a number; an underscore can only separate thousands")
+    if is_integer and may_mean_thousands(text):
+        raise CorrectableValue(f"the number {text} is ambiguous; use {text.replace('.', '')} or {text[:-4]}")
+    return value
+
+
 def _require_string(value: object) -> object:
     if isinstance(value, bool | int | float):
         raise ValueError(  # noqa: TRY004 - pydantic does not convert a TypeError to a validation error.
@@ -151,8 +162,8 @@ def _normalize_listen_address(value: object) -> object:
     The wildcard forms `:9379` and `*:9379` become `[::]:9379`, which listens on both IPv4 and IPv6.
     """
     host, colon, port = str(value).strip().rpartition(":")
-    is_port = port.isdecimal() and len(port) <= 5 and int(port) <= 65535
-    if not colon or "/" in host or host == ":" or not is_port:  # `::1` is an address without a port
+    is_port = port.isascii() and port.isdecimal() and len(port) <= 5 and int(port) <= 65535
+    if not colon or not _LISTEN_HOST.fullmatch(host) or host == ":" or not is_port:  # `::1` has no port
         example = port if is_port and host != ":" else "9379"
         raise CorrectableValue(
             f'invalid listen address; use 127.0.0.1:{example}, or "[::]:{example}" to listen on all interfaces'
@@ -167,7 +178,7 @@ Text = Annotated[str, BeforeValidator(_require_string)]
 
 Ordinary fields do not need this type, because `Section` already checks them.
 """
-Number = Annotated[float, BeforeValidator(_reject_boolean)]
+Number = Annotated[float, BeforeValidator(_reject_boolean), BeforeValidator(_reject_misleading_number)]
 """A number type for mapping values and list items. It rejects YAML booleans.
 
 Ordinary fields do not need this type, because `Section` already checks them.
@@ -215,6 +226,8 @@ class Section(BaseModel):
             if kinds <= {str, NoneType} and info.field_name not in ("cron", "listen"):
                 return _require_string(value)
             return _reject_boolean(value) if kinds & {int, float} and bool not in kinds else value
+        if kinds & {int, float} and str not in kinds:
+            _reject_misleading_number(value, is_integer=float not in kinds)
         if isinstance(value, str) and "bytes" in (info.field_name or "") and (size := _SIZE.fullmatch(value.strip())):
             count = int(float(size[1]) * 1024 ** " KMG".index(size[2].upper()))
             raise CorrectableValue(f"must be an integer number of bytes; use {count}")

@@ -2,6 +2,7 @@
 
 - Duplicate keys are errors, because silently dropping a setting could disable a backup.
 - Numbers such as `010`, which YAML 1.1 reads as octal, are errors. Times and dates are strings, as in YAML 1.2.
+- `1_5` and `10.000` remain strings, so that a field can reject them.
 - If a value needs quotes (`cron: */30 * * * *`), the error shows the corrected line.
 - Non-breaking spaces and trailing whitespace are tolerated. Typographic quotes and misplaced tabs are reported with
   their line number.
@@ -17,6 +18,7 @@ from typing import Any, Self
 
 import yaml
 
+from etcd_dr.domain.numbers import has_stray_underscore, may_mean_thousands
 from etcd_dr.domain.yaml_loader import LimitedLoader, YamlLimitExceeded, load_documents
 
 _UNQUOTED = re.compile(r"(?P<key>[\w.-]+):\s+(?P<value>[*@%`].*?)\s*(?:,\s*[\w.-]+:.*|\}.*|\s#.*)?$")
@@ -81,8 +83,10 @@ class _StrictLoader(LimitedLoader):
         return node
 
 
-def _construct_int(loader: _StrictLoader, node: yaml.ScalarNode) -> int | float | str:
+def _construct_number(loader: _StrictLoader, node: yaml.ScalarNode) -> int | float | str:
     number = loader.construct_number(node)
+    if has_stray_underscore(node.value) or may_mean_thousands(node.value):
+        return str(node.value)
     if isinstance(number, str):
         return number
     text = node.value.replace("_", "").lstrip("+-")
@@ -96,7 +100,8 @@ def _construct_int(loader: _StrictLoader, node: yaml.ScalarNode) -> int | float 
     return number
 
 
-_StrictLoader.add_constructor("tag:yaml.org,2002:int", _construct_int)
+for _kind in ("int", "float"):
+    _StrictLoader.add_constructor(f"tag:yaml.org,2002:{_kind}", _construct_number)
 for _kind in ("timestamp", "value"):
     _StrictLoader.add_constructor(f"tag:yaml.org,2002:{_kind}", _StrictLoader.construct_text)
 

@@ -54,9 +54,16 @@ class BucketSection(StoreTypeSection):
 
     @classmethod
     def parse_url(cls, text: str) -> dict[str, object]:
+        if re.search(r"[^?&=/\s][\t\r\n]+[^?&=/\s]", text):  # `urlsplit` would join the two words.
+            raise ValueError("invalid URL: it contains a tab or a line break")
         try:
             parts = urlsplit(text)
-            parameters = parse_qsl(parts.query, keep_blank_values=True, strict_parsing=bool(parts.query))
+            parameters = parse_qsl(
+                parts.query, keep_blank_values=True, strict_parsing=bool(parts.query), errors="strict"
+            )
+            prefix = unquote(parts.path.rstrip(STRAY_CHARACTERS), errors="strict")
+        except UnicodeDecodeError as error:
+            raise ValueError("invalid URL: a percent escape is not UTF-8; write a percent sign as %25") from error
         except ValueError as error:
             raise ValueError(f"invalid URL: {error}") from error
         if "@" in parts.netloc:
@@ -64,11 +71,14 @@ class BucketSection(StoreTypeSection):
         query = {name: value.strip(STRAY_CHARACTERS) for name, value in parameters}
         if unknown := sorted(set(query) - set(cls.url_settings())):
             raise ValueError(cls._describe_unknown_parameters(unknown))
+        for parameter, value in parameters:
+            if value.strip(STRAY_CHARACTERS) != query[parameter]:
+                raise ValueError(f"the URL has two values for the parameter {parameter}")
         name = parts.netloc.strip(STRAY_CHARACTERS)
         if not name or parts.fragment:
             without_prefix = cls.url_example.removesuffix("/prefix")
             raise ValueError(f"invalid {cls.name_setting} URL; use {without_prefix} or {cls.url_example}")
-        return {"prefix": unquote(parts.path.rstrip(STRAY_CHARACTERS)), cls.kind: {cls.name_setting: name, **query}}
+        return {"prefix": prefix, cls.kind: {cls.name_setting: name, **query}}
 
     def url_with_settings(self, url: str, *, include_all: bool) -> str:
         names = self.url_settings() if include_all else self.location_settings
@@ -102,7 +112,7 @@ def validate_endpoint(text: str | None) -> str | None:
         raise CorrectableValue(
             f"the URL has no scheme; use https://{text}, or http://{text} if the server does not use TLS"
         )
-    if not text.startswith(("http://", "https://")) or "@" in text:
+    if not text.startswith(("http://", "https://")) or re.search(r"[@?#]", text):
         raise CorrectableValue("invalid URL; use https://host or https://host:port")
     if corrected := suggest_ipv6_brackets(text):
         raise ValueError(f"an IPv6 address must be enclosed in brackets: {corrected}")

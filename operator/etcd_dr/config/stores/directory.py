@@ -31,7 +31,7 @@ class DirectorySection(StoreTypeSection):
             return {"directory": {"path": expand_path(rest)}}
         if not rest.startswith("/") or "?" in rest or "#" in rest:
             raise ValueError("invalid directory URL; use file:///absolute/path, without a query or a fragment")
-        return {"directory": {"path": expand_path(unquote(rest))}}
+        return {"directory": {"path": expand_path(unquote(rest, errors="surrogateescape"))}}
 
 
 def expand_path(text: str) -> Path:
