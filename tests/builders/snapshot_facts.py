@@ -15,6 +15,7 @@ from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.readiness.objectives import Objectives, ScheduleForecast
 from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus
+from etcd_dr.domain.snapshots.capacity import ChangeLogGrowth, evaluate_capacity
 from etcd_dr.domain.snapshots.catalog import ClusterMarker, UnreadableEntry, VanishedSnapshot
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
 from etcd_dr.domain.snapshots.manifest import ExternalBackupLocation, KeyFileTrial, MisrecordedEntry, StageFacts
@@ -177,6 +178,12 @@ class SnapshotFactsBuilder:
             about=rule_id,
         )
         self._facts = replace(self._facts, lifecycle_problems=(problem,))
+
+    def set_usable_bytes(self, usable_bytes: int) -> None:
+        """Limit the space for a change log that grows by 100 bytes per day."""
+        growth = ChangeLogGrowth(size_bytes=100, age=timedelta(days=1), retention=timedelta(days=30))
+        problem = evaluate_capacity("file:///backups", usable_bytes, None, growth)
+        self._facts = replace(self._facts, capacity_problems=(problem,) if problem else ())
 
     # Optional features
 

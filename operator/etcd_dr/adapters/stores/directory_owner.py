@@ -82,7 +82,7 @@ def _owners_up_to_denial(root: Path, key: str) -> dict[Path, int]:
         for segment in ("", *key.split("/")):
             path /= segment
             owners[path] = path.stat().st_uid
-            if not os.access(path, os.R_OK):
+            if not os.access(path, os.R_OK, effective_ids=True):
                 return owners
     return {}
 

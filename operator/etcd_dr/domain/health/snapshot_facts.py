@@ -14,6 +14,7 @@ from etcd_dr.domain.defragmentation import Defragmentation
 from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger, group_backups_by_cluster
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.readiness.objectives import ObjectivesReport
+from etcd_dr.domain.signatures import START_SIGNING_HINT
 from etcd_dr.domain.snapshots.catalog import Catalog, ClusterMarker
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.mass_deletion import MassDeletion
@@ -53,6 +54,7 @@ class SnapshotFacts:
     changes: ChangeLogStatus | None = None
     """The state of the change log, or None if it is not recorded. It can be set even if the store is unreachable."""
     can_enable_change_log: bool = False
+    signing_advice: str = START_SIGNING_HINT
     defragmentations: tuple[Defragmentation, ...] = ()
     lifecycle_problems: tuple[Finding, ...] = ()
     capacity_problems: tuple[Finding, ...] = ()

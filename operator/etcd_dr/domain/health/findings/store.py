@@ -805,8 +805,8 @@ def lossy_member(check: ClusterCheck, _endpoint: EndpointObservation, status: Me
     FindingCode(
         "signature.missing",
         "warning",
-        "Unsigned snapshots were added after signing was enabled.",
-        "Set `trust.signing_key` wherever snapshots are taken, and find out who else can write to the store.",
+        "Unsigned snapshots were added after signing was enabled, or unencrypted snapshots after encrypted ones.",
+        "Specify the key wherever snapshots are taken, and find out who else can write to the store.",
     ),
     FindingCode(
         "signature.older",
@@ -817,7 +817,7 @@ def lossy_member(check: ClusterCheck, _endpoint: EndpointObservation, status: Me
     ),
 )
 def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]:
-    for finding in evaluate_signatures(facts.catalog):
+    for finding in evaluate_signatures(facts.catalog, facts.signing_advice):
         yield _with_store(finding, facts)
 
 

@@ -173,6 +173,24 @@ class TestStoreLifecycleUnknown:
         assert_no_finding(report.findings, "store.lifecycle_unknown")
 
 
+class TestStoreNearlyFull:
+    def test_warning_if_the_store_fills_within_a_week(self) -> None:
+        health = HealthCheckBuilder()
+        health.add_store().set_usable_bytes(250)
+
+        report = health.report()
+
+        assert assert_finding(report.findings, "disk.store_nearly_full", Severity.WARNING).evidence["days"] == 3
+
+    def test_not_reported_if_a_week_of_backups_fits(self) -> None:
+        health = HealthCheckBuilder()
+        health.add_store().set_usable_bytes(700)
+
+        report = health.report()
+
+        assert_no_finding(report.findings, "disk.store_nearly_full")
+
+
 class TestStoreMarkerDamaged:
     def test_critical_for_an_invalid_marker(self) -> None:
         health = HealthCheckBuilder()
