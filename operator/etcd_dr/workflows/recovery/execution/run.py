@@ -14,7 +14,7 @@ If a run is interrupted, its journal and lock remain in the store, so another ma
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -215,14 +215,12 @@ def write_report(report: RecoveryReport, plan: Plan, entries: Sequence[JournalEn
     if report.availability is not None:
         nameless = with_availability(nameless, report.availability.without_names())
     complete = partial(ports.complete_report_command, plan) if report.state == RecoveryState.FINISHED else str
-    formats: dict[str, Callable[[RecoveryReport], str]] = {
-        "report.json": lambda version: version.model_dump_json(indent=2),
-        "report.md": lambda version: report_markdown(version, complete),
+    reports = {
+        "report.json": (report.model_dump_json(indent=2), nameless.model_dump_json(indent=2)),
+        "report.md": (report_markdown(report, complete), report_markdown(nameless)),  # The options can name a user.
     }
-    for name, render in formats.items():
-        ports.journal.put_report(
-            plan.recovery_id, name, render(report).encode(), without_names=render(nameless).encode()
-        )
+    for name, (body, without_names) in reports.items():
+        ports.journal.put_report(plan.recovery_id, name, body.encode(), without_names=without_names.encode())
 
 
 def find_orphaned_lock(recovery_id: str, ports: RecoveryPorts) -> RecoveryLock | None:
