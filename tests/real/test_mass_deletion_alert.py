@@ -20,7 +20,7 @@ ROUTES = {"key": to_base64(b"/apisix/routes/"), "range_end": to_base64(b"/apisix
 
 
 def has_pin_with_prefix(store: Path) -> bool:
-    return any(b"encrypted_names" in pin.read_bytes() for pin in store.glob("v1/*/snapshots/*/pin.json"))
+    return any(b'"sealed"' in pin.read_bytes() for pin in store.glob("v1/*/snapshots/*/pin.json"))
 
 
 def test_alert_command_restores_the_keys_after_compaction_and_retention(

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from builders.environment import FakeEnvironment
+from builders.sealing import unsealer_for
 from etcd_dr.adapters.control_plane_files import LocalControlPlaneFileSource
 from etcd_dr.adapters.kubernetes.encryption import read_keys
 from etcd_dr.adapters.local_files import AtomicFileSink
@@ -238,7 +239,7 @@ def test_detects_a_key_that_was_removed_too_early(env: FakeEnvironment) -> None:
 
     outcome = take_with_key_files(env, {"cp1": encryption_config(("aescbc", "key2", NEW_KEY))})
 
-    [trial] = outcome.snapshot.manifest.key_files
+    [trial] = unsealer_for(outcome.snapshot).unseal(outcome.snapshot.manifest).key_files
     assert trial.opened == 5
     assert trial.tried == 6
     assert trial.problem == "missing key aescbc key1"

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from builders.operator import OperatorHarness
+from builders.sealing import unsealer_for
 from etcd_dr.domain.objects.inventory import NamespaceLoss
 from etcd_dr.errors import Cancelled
 from etcd_dr.operator.object_counts import SnapshotObjectCounter
@@ -40,7 +41,9 @@ def delete_config_maps(operator: OperatorHarness, counts_by_namespace: dict[str,
 
 def namespaces_in_pins(operator: OperatorHarness) -> list[tuple[str, ...]]:
     return [
-        snapshot.pin.fall.namespaces for snapshot in operator.catalog.snapshots if snapshot.pin and snapshot.pin.fall
+        unsealer_for(operator.catalog.newest).unseal(snapshot.pin.fall).namespaces
+        for snapshot in operator.catalog.snapshots
+        if snapshot.pin and snapshot.pin.fall
     ]
 
 
@@ -115,6 +118,7 @@ def test_mass_deletion_finding_has_the_namespaces_and_a_restore_command(
     operator.check_for_mass_deletion()
 
     assert namespaces_in_pins(operator) == [("shop", "cart")]
+    assert b"shop" not in operator.store.body(operator.layout.pin(operator.catalog.snapshots[0].id))
     [finding] = operator.scope.state.report.by_code("data.mass_deletion")
     assert "etcd-dr objects restore -n shop --before-deletion --dry-run" in finding.next_step
     assert "shop" in finding.summary

@@ -180,7 +180,7 @@ def test_failed_dry_run_replaces_an_earlier_pass_until_a_later_one(
 
     assert on_status_page(operator) == {"dry_run.failed": ["etcd-dr restore --dry-run"]}
     assert dry_run_reasons(operator).keys() == {"dry_run.failed"}
-    assert "nodes: ssh denied" in dry_run_reasons(operator)["dry_run.failed"]
+    assert "failed: nodes: " in dry_run_reasons(operator)["dry_run.failed"]
 
     operator.take_snapshot()
     record_dry_run(operator)

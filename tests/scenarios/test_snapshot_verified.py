@@ -266,7 +266,8 @@ def test_verification_adds_the_expectations_that_an_older_manifest_lacks(env: Fa
 
     assert older.expects is None
     assert first.expects is not None
-    assert first.expects == second.expects == taken.expects
+    assert first.expects == second.expects
+    assert first.expects.without_names() == taken.expects
     assert [verification.expects is not None for verification in second.verifications].count(True) == 2
     assert env.catalog.snapshots[0].expects == taken.expects
 

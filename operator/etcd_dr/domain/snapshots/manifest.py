@@ -21,7 +21,7 @@ from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.records import StoredRecord, share_if_equal
-from etcd_dr.domain.sealed import SealableRecord, hide_text
+from etcd_dr.domain.sealed import SealableRecord
 from etcd_dr.domain.sealed import StageFacts as StageFacts  # noqa: PLC0414 - part of this module's interface
 from etcd_dr.domain.snapshots.ancestry import Ancestry, StoredSnapshotId, validate_year
 from etcd_dr.domain.snapshots.retention_record import StoreRetention
@@ -164,6 +164,9 @@ class KeyFileTrial(StoredRecord):
     @property
     def decrypts_all(self) -> bool:
         return self.opened == self.tried
+
+    def without_names(self) -> KeyFileTrial:
+        return self.replace(problem="the cause is encrypted in the manifest") if self.problem else self
 
 
 class TopologyMember(StoredRecord):
@@ -383,7 +386,7 @@ class Manifest(SealableRecord):
         return self.replace(
             sealed=None,
             expects=self.expects.without_names() if self.expects is not None else None,
-            key_files=tuple(trial.replace(problem=hide_text(trial.problem)) for trial in self.key_files),
+            key_files=tuple(trial.without_names() for trial in self.key_files),
         )
 
     @property

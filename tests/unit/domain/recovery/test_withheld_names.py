@@ -7,7 +7,7 @@ import pytest
 from builders.recovery import make_empty_plan
 from etcd_dr.domain.clients.impact import ClientImpact, KeyGroup
 from etcd_dr.domain.clients.leases import LeaseState
-from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, is_same_record
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.workload_plan import require_confirmed_impact
 from etcd_dr.domain.recovery.reporting.report import compose_report, report_markdown
@@ -77,18 +77,37 @@ def test_counts_remain() -> None:
     assert [group.count for group in (*clients.leased, *clients.changed)] == [1, 7]
 
 
-def test_names_that_another_machine_needs_and_error_messages_remain() -> None:
-    """The security model lists these names."""
-    facts = {"endpoint_settings": "ConfigMap payroll/proxy", "old_ca_keys": "/registry/configmaps/payroll/ca"}
-    failure = entry(2, EntryKind.FAILED, detail='pods "bank-1" is forbidden', facts=facts)
+def test_failure_keeps_only_its_error_code() -> None:
+    failure = entry(2, EntryKind.FAILED, detail='pods "bank-token" is forbidden', facts={"error_code": "node.fault"})
 
-    assert failure.without_names() == failure
+    assert failure.without_names().detail == "node.fault (the message is encrypted)"
 
 
-def test_impact_without_objects_is_unchanged() -> None:
-    impact = WorkloadImpact(notes=FAILURE)
+def test_names_that_later_steps_need_are_kept_on_request() -> None:
+    done = entry(2, EntryKind.DONE, facts={"endpoint_settings": "ConfigMap payroll/proxy", "pod_refused": "acme"})
 
-    assert impact.without_names() == impact
+    resumable = done.without_names(keep_step_inputs=True)
+
+    assert (names_in(resumable.model_dump_json()), resumable.lacks_step_inputs) == (["payroll"], False)
+    assert (names_in(done.without_names().model_dump_json()), done.without_names().lacks_step_inputs) == ([], True)
+
+
+def test_entry_of_an_earlier_release_matches_its_local_original() -> None:
+    """That release omitted only the lists of objects."""
+    impact = WORKLOADS.model_copy(update={"notes": FAILURE})
+    stored_impact = impact.without_names().model_copy(update={"notes": FAILURE})
+    local = entry(2, EntryKind.DONE, facts={"workloads": impact.model_dump_json(), "login": "acme"})
+    stored = entry(2, EntryKind.DONE, facts={"workloads": stored_impact.model_dump_json(), "login": "acme"})
+
+    assert is_same_record(local, stored)
+
+
+def test_approval_of_the_readable_plan_covers_its_steps() -> None:
+    approved = str(PLAN.without_names().digest)
+
+    assert PLAN.is_approved_by(approved)
+    assert PLAN.without_names().is_approved_by(approved)
+    assert not PLAN.replace(steps=()).is_approved_by(approved)
 
 
 def test_report_has_counts_instead_of_names_and_says_where_the_names_are() -> None:
