@@ -20,6 +20,7 @@ from etcd_dr.workflows.control_plane_files import (
     find_missing_control_plane_files,
     read_control_plane_files,
 )
+from etcd_dr.workflows.recovery.planning.missing_files import find_missing_files
 from etcd_dr.workflows.snapshots.expectations import read_users
 from fakes.login import FakeLogin, fake_hash
 
@@ -167,6 +168,60 @@ def test_replacing_the_kubelet_kubeconfig_adds_a_manual_step_before_etcd_starts(
     kinds = [step.kind for step in recovery.restore_plan(lost).steps if step.node == "cp3"]
 
     assert kinds.index("replace-files") < kinds.index("by-hand") < kinds.index("start-etcd")
+
+
+CRON_JOB = "/etc/cron.d/job"
+
+
+def save_with_cron_job(recovery: RecoveryHarness) -> dict[str, bytes]:
+    """Save an unsigned snapshot with a cron job and the CA key of cp3, which then loses both. Return its files."""
+    files = recovery.control_plane.node("cp3").files
+    files[CRON_JOB] = b"* * * * * root reboot"
+    source = NodeControlPlaneFileSource(lambda: recovery.control_plane, paths=[CA_KEY, CRON_JOB])
+    recovery.save_snapshot(control_plane_files=ControlPlaneFileRequest([source]))
+    del files[CRON_JOB], files[CA_KEY]
+    return files
+
+
+@pytest.mark.parametrize("chosen", [(), ("all",), ("/etc",), (CRON_JOB,)])
+def test_plan_omits_and_names_an_unrelated_file_unless_its_path_is_specified(
+    recovery: RecoveryHarness, chosen: tuple[str, ...]
+) -> None:
+    save_with_cron_job(recovery)
+    warnings: list[str] = []
+
+    lost = find_missing_files(
+        recovery.snapshot,
+        nodes=recovery.control_plane,
+        archive=recovery.archive,
+        tools=recovery.ports,
+        restore_files=chosen,
+        warn=warnings.append,
+    )
+
+    is_chosen = CRON_JOB in chosen
+    assert lost.restorable_paths("cp3") == ((CRON_JOB, CA_KEY) if is_chosen else (CA_KEY,))
+    assert any(f"--restore-file {CRON_JOB}" in warning for warning in warnings) is not is_chosen
+    assert any(CRON_JOB in task for task in recovery.restore_plan(lost).afterwards) is not is_chosen
+
+
+@pytest.mark.parametrize("is_replaced", [False, True], ids=["missing", "replaced"])
+def test_steps_do_not_write_an_unrelated_file_that_a_stored_plan_lists(
+    recovery: RecoveryHarness, is_replaced: bool
+) -> None:
+    files = save_with_cron_job(recovery)
+    lost = MissingControlPlaneFiles(
+        {"cp3": (CA_KEY,) if is_replaced else (CRON_JOB, CA_KEY)},
+        can_be_opened=True,
+        replaced={"cp3": {CRON_JOB: f"cp3{CRON_JOB}"}} if is_replaced else {},
+        snapshot_id=str(recovery.snapshot.id),
+    )
+
+    recovery.run(recovery.restore_plan(lost).replace(chosen_files=(CRON_JOB,)))
+
+    assert recovery.is_recovered()
+    assert CA_KEY in files
+    assert CRON_JOB not in files
 
 
 USERS = {"root": fake_hash("before"), "bob": fake_hash("bobs"), "by-certificate": b""}

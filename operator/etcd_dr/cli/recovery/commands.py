@@ -76,6 +76,7 @@ from etcd_dr.domain.recovery.options import PlanSettings, RecoveryPlanOptions
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.method_choice import NO_CHOICE, RecoveryChoice, unattended_recovery_hint
 from etcd_dr.domain.recovery.planning.source_choice import format_restore_point_flags
+from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.domain.workloads.availability import WorkloadAvailability
 from etcd_dr.errors import Cancelled, EtcdDrError, FileUnreadable, NoUsableMember, RecoveryError, UsageError
 from etcd_dr.hints import ShellCommand, format_flags, hint
@@ -438,6 +439,8 @@ def resume(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
         ports = session.for_plan(recovery_plan).ports(
             trust_unsigned=options.trust_unsigned, confirm_manual_step=confirm_manual_step
         )
+        if can_ask or (session.stores is not None and session.stores.store.signatures.are_required):
+            ports = replace(ports, chosen_files=recovery_plan.chosen_files)  # The plan is confirmed or signed.
         if invocation.stdin.isatty():
             if can_ask:
                 _confirm_resume(invocation, position)
@@ -468,10 +471,13 @@ def resume(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
 
 def _confirm_resume(invocation: Invocation, position: RecoveryPosition) -> None:
     plan = position.plan
-    has_changes = position.disruptive_steps or restored_files_list(position.pending)
+    has_changes = position.disruptive_steps or restored_files_list(position.pending) or plan.chosen_files
     if position.progress.state not in (RecoveryState.NEW, RecoveryState.IN_PROGRESS) or not has_changes:
         return
     draw(Screen(invocation.stderr), remaining_changes_page(position), "")
+    if plan.chosen_files:
+        flags = escape_unprintable(format_flags({"--restore-file": plan.chosen_files}))
+        draw(Screen(invocation.stderr), f"The recovery was started with{flags}.", "")
     abort_hint = hint("To cancel the recovery instead, run:", ShellCommand(f"etcd-dr recover abort {plan.recovery_id}"))
     message = "The cluster is inspected again before anything is stopped or replaced"
     confirm(invocation, message, cluster=plan.cluster, yes=False, preview_hint=abort_hint)

@@ -272,11 +272,12 @@ class MissingControlPlaneFiles:
     """The control-plane files, such as certificates and keys, that are missing from the nodes.
 
     `by_node` maps each node to the absolute paths of its missing files. A plan restores them before it starts etcd,
-    except in two cases that the user must handle:
+    except in three cases that the user must handle:
 
     - Static pod manifests are skipped, because the kubelet could start an API server too early.
     - All files are skipped if the available keys cannot decrypt them (`can_be_opened` is false), so that the recovery
       does not fail halfway.
+    - The paths in `rejected` are skipped, because they cannot be shown to belong to a control plane.
 
     `replaced` lists, by node and path, the existing files that the user asked to overwrite from `snapshot_id`.
     """
@@ -285,11 +286,13 @@ class MissingControlPlaneFiles:
     can_be_opened: bool = False
     replaced: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     snapshot_id: str = ""
+    rejected: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
     def restorable_paths(self, node: str) -> tuple[str, ...]:
         if not self.can_be_opened:
             return ()
-        return tuple(path for path in self.by_node.get(node, ()) if "/manifests/" not in path)
+        rejected = self.rejected.get(node, ())
+        return tuple(path for path in self.by_node.get(node, ()) if "/manifests/" not in path and path not in rejected)
 
     def manual_steps(self, planned_nodes: frozenset[str]) -> tuple[str, ...]:
         instructions = []
@@ -300,7 +303,7 @@ class MissingControlPlaneFiles:
                 instructions.append(
                     hint(
                         f"These control-plane files are missing on {node}: {', '.join(remaining)}.",
-                        "Download them from the snapshot, then copy them to the node:",
+                        "Download them from the snapshot, check them, and copy them to the node:",
                         ShellCommand(
                             f"etcd-dr snapshot download {self.snapshot_id or 'latest-verified'} "
                             "--control-plane-files DIRECTORY"

@@ -82,8 +82,9 @@ class PlanSettings:
         Flag(
             "--restore-file",
             "Replace this file on the nodes with the snapshot's copy. Use `all` to replace all service account keys "
-            "that differ from the snapshot. On nodes with a different CA, `all` replaces every file that differs. Can "
-            "be repeated.",
+            "that differ from the snapshot. On nodes with a different CA, `all` replaces every file that differs. "
+            "From an unsigned snapshot, a file that does not belong to a control plane is written only if you specify "
+            "its exact path. Can be repeated.",
             metavar="PATH",
         ),
     ] = ()

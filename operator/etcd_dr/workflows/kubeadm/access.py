@@ -16,13 +16,18 @@ from etcd_dr.domain.kubeadm.steps import CheckMachines, KubeadmMachine
 from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.snapshots.control_plane_files import LOCAL, ControlPlaneFile, parse_name
-from etcd_dr.errors import KubernetesError, NodeUnreachable, SnapshotNotFound
+from etcd_dr.domain.snapshots.file_admission import is_signed_by_author
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.text import escape_unprintable
+from etcd_dr.errors import KubernetesError, NodeUnreachable, RecoveryError, SnapshotNotFound
+from etcd_dr.hints import ShellCommand, format_flags, hint
 from etcd_dr.ports.kubeadm import KubeadmNode, MachineFile
 from etcd_dr.ports.kubernetes import ApiServer, ClusterObjects
 from etcd_dr.workflows.control_plane_files import read_control_plane_files
 from etcd_dr.workflows.kubeadm.api_server import ApiServerInaccessible, open_api_server
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution, missing_requirement_error
 from etcd_dr.workflows.recovery.steps.node_steps import trusted_snapshots
+from etcd_dr.workflows.recovery.steps.stored_files import FileGate, describe_rejected_files
 
 CONFIG_FILE = "kubeadm.yaml"
 KUBEADM_SECONDS = 1200.0
@@ -116,12 +121,45 @@ def read_live_settings(execution: RecoveryExecution) -> KubeadmSettings:
     )
 
 
-def read_stored_files(execution: RecoveryExecution) -> Files:
-    """Return the control-plane files of the planned snapshot. If several nodes have a path, one version is chosen."""
+def _files_snapshot(execution: RecoveryExecution) -> Snapshot:
     snapshot_id = planned_setup(execution).files_snapshot_id
     snapshot = next((stored for stored in trusted_snapshots(execution) if str(stored.id) == snapshot_id), None)
     if snapshot is None:
         raise SnapshotNotFound("the snapshot with the control-plane files no longer exists", subject=snapshot_id)
+    return snapshot
+
+
+def admit_stored_files(execution: RecoveryExecution, node: str, files: Files) -> Files:
+    """Return the files to write to a blank machine, or raise RecoveryError if it lacks one that it must not receive."""
+    snapshot = _files_snapshot(execution)
+    gate = FileGate(execution.node(node), execution.ports.tools, execution.ports.chosen_files, is_blank=True)
+    modes = {path: gate.admit(snapshot, path, file.body, file.mode) for path, file in files.items()}
+    rejected = {path for path, mode in modes.items() if mode is None}
+    if rejected:
+        rejected -= kubeadm_node(execution, node).find_existing(rejected, deadline=execution.limits.node_deadline)
+    if rejected:
+        raise RecoveryError(
+            describe_rejected_files(node, rejected),
+            next_step=hint(
+                "The stored manifests or etcd's unit need these files. Download and check them:",
+                ShellCommand(f"etcd-dr snapshot download {snapshot.id} --control-plane-files DIRECTORY"),
+                f"If they are yours, copy them to {node}, or start the restore again with"
+                f"{format_flags({'--restore-file': sorted(rejected)})}",
+            ),
+        )
+    return {path: MachineFile(mode, files[path].body) for path, mode in modes.items() if mode is not None}
+
+
+def warn_of_unsigned_pods(execution: RecoveryExecution, manifests: Collection[str]) -> None:
+    """Name the additional static pods. They can be the API's load balancer, so they are installed anyway."""
+    if manifests and not is_signed_by_author(_files_snapshot(execution)):
+        paths = escape_unprintable(", ".join(manifests))
+        execution.ports.warn(f"the new machines get these static pods from an unsigned snapshot: {paths}")
+
+
+def read_stored_files(execution: RecoveryExecution) -> Files:
+    """Return the control-plane files of the planned snapshot. If several nodes have a path, one version is chosen."""
+    snapshot = _files_snapshot(execution)
     if snapshot.manifest.control_plane_files is None:
         return {}
     decoder = execution.ports.tools.decoder

@@ -19,10 +19,12 @@ from etcd_dr.errors import NodeFault, RecoveryError
 from etcd_dr.ports.kubeadm import MachineFile
 from etcd_dr.workflows.kubeadm.access import (
     Files,
+    admit_stored_files,
     as_control_plane_files,
     kubeadm_node,
     read_stored_files,
     shared_files,
+    warn_of_unsigned_pods,
     with_files_of_node,
 )
 from etcd_dr.workflows.kubeadm.kms_check import KmsResult
@@ -39,6 +41,8 @@ def read_files_without_donor(step: CheckMachines, execution: RecoveryExecution) 
     """Return the stored files. The user may have put an EncryptionConfiguration or static pods on the first machine."""
     files = read_stored_files(execution)
     selection, shared = shared_files(files)
+    admit_stored_files(execution, step.first_node, shared)
+    warn_of_unsigned_pods(execution, selection.other_manifests)
     check_own_files(step.first_node, [path for path in selection.identity if path in shared], shared, execution)
     path = selection.encryption_config or USUAL_ENCRYPTION_CONFIG
     node = kubeadm_node(execution, step.first_node)

@@ -41,6 +41,7 @@ from etcd_dr.workflows.kubeadm.access import (
     CONFIG_FILE,
     KUBEADM_SECONDS,
     Files,
+    admit_stored_files,
     call_api,
     checked_facts,
     checked_list,
@@ -76,7 +77,7 @@ def prepare_machine(step: PrepareMachine, execution: RecoveryExecution) -> StepF
     files = {path: stored[path] for path in checked_list(execution, "files") if path in stored}
     if (service := shared_files(stored)[0].etcd_service) is not None:
         files |= etcd_service_setup.member_files(step.node, service, files, execution)
-    created = _install_files(step.node, files, execution)
+    created = _install_files(step.node, admit_stored_files(execution, step.node, files), execution)
     for phase in (("certs", "all"), ("kubeconfig", "all"), ("etcd", "local")):
         run_kubeadm(execution, step.node, "init", "phase", *phase, f"--config={CONFIG_FILE}")
     return {"written": ", ".join(created)}

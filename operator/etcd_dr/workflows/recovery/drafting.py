@@ -20,9 +20,10 @@ from etcd_dr.domain.recovery.inspection.kubernetes_layout import separate_writer
 from etcd_dr.domain.recovery.inspection.new_machines import lost_members
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.operator_keys import with_operator_key_tasks
-from etcd_dr.domain.recovery.steps import ReplaceFiles
+from etcd_dr.domain.recovery.steps import ReplaceFiles, RestoreControlPlaneFiles
 from etcd_dr.errors import UsageError
 from etcd_dr.ports.control_plane import ControlPlane
+from etcd_dr.workflows.control_plane_files import ALL
 from etcd_dr.workflows.nodes.compare import compare_environment
 from etcd_dr.workflows.nodes.selection import SelectedNodes
 from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult
@@ -52,6 +53,10 @@ def plan_for_later(
 ) -> Plan:
     """Return a plan with its consequences for workloads. Its checks run when the plan runs."""
     plan = complete_plan(session, draft_plan(session, overview, options, chosen), options)
+    if (choice := session.recipient_choice(plan)) is not None and choice.options:
+        session.warn(
+            f"{choice.problem}. The recovery will ask for them. If it runs unattended, it needs --recipient KEY."
+        )
     return preview_workloads(plan, overview.assessment, options, session.ports())
 
 
@@ -93,16 +98,18 @@ def _build_plan(
         archive=session.stores,
         tools=session.toolset(),
         restore_files=options.restore_files,
+        warn=session.warn,
     )
     plan = plan_recovery(
         overview.result, overview.candidates, author=author, chosen=chosen, options=options, find_lost=find_lost
     )
-    if options.restore_files and not any(step.kind == "replace-files" for step in plan.steps):
+    plan = plan.model_copy(update={"chosen_files": tuple(path for path in options.restore_files if path != ALL)})
+    if options.restore_files and not _uses_chosen_files(plan):
         raise UsageError(
             "--restore-file has no effect because the plan does not overwrite any control-plane files",
             subject=f"--restore-file {' --restore-file '.join(options.restore_files)}",
-            next_step="Remove --restore-file. It is only needed to overwrite files that differ from the snapshot. "
-            "Missing files are restored automatically.",
+            next_step="Remove --restore-file. It is only needed to overwrite files that differ from the snapshot, "
+            "and for the missing files that a warning lists.",
         )
     if separate := {node.node for node in overview.assessment.kubernetes.separate_nodes} & {*plan.required_nodes}:
         addresses = session.platform_checks.node_addresses(plan, overview.assessment, session.target)
@@ -112,6 +119,12 @@ def _build_plan(
         addresses = session.platform_checks.node_addresses(plan, overview.assessment, session.target)
         plan = plan.model_copy(update={"addresses": addresses, "lost_nodes": lost})
     return session.platform_checks.add_node_fixes(plan, session.control_plane, now=session.context.clock.now())
+
+
+def _uses_chosen_files(plan: Plan) -> bool:
+    missing = {path for step in plan.steps if isinstance(step, RestoreControlPlaneFiles) for path in step.paths}
+    is_replacing = any(isinstance(step, ReplaceFiles) for step in plan.steps)
+    return is_replacing or not missing.isdisjoint(plan.chosen_files) or bool(plan.new_machines and plan.chosen_files)
 
 
 def _old_nodes(control_plane: ControlPlane | None, assessment: Assessment) -> ControlPlane | None:

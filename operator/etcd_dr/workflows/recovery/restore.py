@@ -151,7 +151,7 @@ def _execute(
         ports = session.for_plan(plan).ports(confirm_manual_step=confirm_manual_step, on_wait=progress.note_wait)
         return run_plan(
             plan,
-            replace(ports, consents=consents),
+            replace(ports, consents=consents, chosen_files=plan.chosen_files),
             by=session.author,
             read_facts=lambda: session.current_facts(plan),
             on_entry=on_entry,

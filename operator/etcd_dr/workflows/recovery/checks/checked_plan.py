@@ -124,7 +124,7 @@ def check_plan(
     """Run the plan's read-only steps. `cleanup` gets the callbacks that remove their files if the plan never runs."""
     checks.add(*check_environment(plan))
     with checks.attempt("plan"):
-        ports = session.for_plan(plan).ports()
+        ports = replace(session.for_plan(plan).ports(), chosen_files=plan.chosen_files)
         check_platform_supports(plan.steps, ports)
         with ports.workspaces.acquire(plan.recovery_id) as workspace:
             cleanup.callback(ports.workspaces.discard_later(plan.recovery_id))

@@ -157,6 +157,7 @@ class RecoveryPorts:
         warn: Prints a warning for the user.
         complete_report_command: Adds options to a command in the report of a plan that has finished.
         consents: The consents to risks that the user has given for this run (see `Risk`).
+        chosen_files: The paths that the user has chosen to restore. A plan from the store does not prove that choice.
     """
 
     tools: RecoveryToolset
@@ -177,6 +178,7 @@ class RecoveryPorts:
     warn: Callable[[str], None] = lambda _: None
     complete_report_command: Callable[[Plan, str], str] = lambda _, command: command
     consents: frozenset[str] = frozenset()
+    chosen_files: tuple[str, ...] = ()
 
     @property
     def context(self) -> Context:

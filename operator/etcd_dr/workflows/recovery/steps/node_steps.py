@@ -3,15 +3,14 @@
 - Each node records its original state under the recovery ID (see `ports/control_plane.py`). A step can therefore be
   retried or undone, even if the node's response was lost.
 - etcd is always stopped before its data directory is moved, in case it has restarted and is writing to the directory.
-- Existing control-plane files are overwritten only at the user's request.
+- Existing control-plane files are overwritten only at the user's request. Every file passes a `FileGate`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
 
-from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import MemberVerdict
@@ -22,13 +21,14 @@ from etcd_dr.domain.recovery.reporting.report import safety_copy_name
 from etcd_dr.domain.snapshots.control_plane_files import find_control_plane_file
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import NodeError, NodeFault, RecoveryError, SnapshotNotFound
-from etcd_dr.hints import hint
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import POD_NOT_STARTED
 from etcd_dr.workflows.control_plane_files import read_control_plane_files
 from etcd_dr.workflows.recovery.steps.data_directories import built_directory
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.steps.node_transfers import download_from_node
 from etcd_dr.workflows.recovery.steps.staging_steps import fetch_on_node
+from etcd_dr.workflows.recovery.steps.stored_files import FileGate, describe_rejected_files
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 COPIES_DIRECTORY = "copies"
@@ -207,7 +207,9 @@ def restore_control_plane_files(step: steps.RestoreControlPlaneFiles, execution:
     Several snapshots may need to be searched, because the latest may have been taken after the node lost the file.
     """
     node = execution.node(step.node)
+    gate = FileGate(node, execution.ports.tools, execution.ports.chosen_files)
     remaining = list(step.paths)
+    rejected: set[str] = set()
     written: list[str] = []
     existing: list[str] = []
     for snapshot in _control_plane_file_sources(execution)[:_MAX_SNAPSHOTS_WITH_FILES]:
@@ -221,42 +223,55 @@ def restore_control_plane_files(step: steps.RestoreControlPlaneFiles, execution:
             file = find_control_plane_file(files, node=step.node, path=path)
             if file is None:
                 continue
+            mode = gate.admit(snapshot, path, file.body, file.mode)
+            if mode is None:
+                rejected.add(path)
+                continue
             remaining.remove(path)
             deadline = execution.limits.node_deadline
-            if node.put_file(path, file.body, mode=file.mode, deadline=deadline):
+            if node.put_file(path, file.body, mode=mode, deadline=deadline):
                 written.append(path)
             else:
                 existing.append(path)
         if not remaining:
             break
+    _warn_of_rejected_files(step.node, rejected.intersection(remaining), execution)
     return {"written": ", ".join(written), "kept": ", ".join(existing), "not_in_snapshot": ", ".join(remaining)}
 
 
 def replace_files(step: steps.ReplaceFiles, execution: RecoveryExecution) -> StepFacts:
     node = execution.node(step.node)
     deadline = execution.limits.node_deadline
-    control_plane_files = next(
-        (
-            snapshot.manifest.control_plane_files
-            for snapshot in trusted_snapshots(execution)
-            if str(snapshot.id) == step.snapshot_id
-        ),
-        None,
-    )
-    if control_plane_files is None:
+    snapshot = next((stored for stored in trusted_snapshots(execution) if str(stored.id) == step.snapshot_id), None)
+    facts = snapshot.manifest.control_plane_files if snapshot is not None else None
+    if snapshot is None or facts is None:
         raise SnapshotNotFound("the snapshot no longer exists or has no control-plane files", subject=step.snapshot_id)
-    snapshot_id = SnapshotId.parse(step.snapshot_id)
-    files = read_control_plane_files(
-        execution.archive(), snapshot_id, control_plane_files, decoder=execution.ports.tools.decoder
-    )
+    files = read_control_plane_files(execution.archive(), snapshot.id, facts, decoder=execution.ports.tools.decoder)
     by_name = {file.name: file for file in files}
+    gate = FileGate(node, execution.ports.tools, execution.ports.chosen_files)
 
     replaced = []
+    rejected = []
     for path, name in sorted(step.files.items()):
-        file = by_name[name]
-        if node.replace_file(path, file.body, mode=file.mode, recovery_id=execution.recovery_id, deadline=deadline):
+        if (file := by_name.get(name)) is None:
+            raise SnapshotNotFound(f"the snapshot no longer has the file {name}", subject=step.snapshot_id)
+        if (mode := gate.admit(snapshot, path, file.body, file.mode)) is None:
+            rejected.append(path)
+        elif node.replace_file(path, file.body, mode=mode, recovery_id=execution.recovery_id, deadline=deadline):
             replaced.append(path)
+    _warn_of_rejected_files(step.node, rejected, execution)
     return {"replaced": ", ".join(replaced), "aside": f"….{aside_suffix(execution.recovery_id)}"}
+
+
+def _warn_of_rejected_files(node: str, paths: Collection[str], execution: RecoveryExecution) -> None:
+    if paths:
+        snapshot_id = execution.plan.facts.snapshot_id or "latest-verified"
+        execution.ports.warn(
+            hint(
+                f"{describe_rejected_files(node, paths)}. They were not written. To check and copy them yourself, run:",
+                ShellCommand(f"etcd-dr snapshot download {snapshot_id} --control-plane-files DIRECTORY"),
+            )
+        )
 
 
 def revert_files(step: steps.ReplaceFiles, execution: RecoveryExecution) -> StepFacts:
