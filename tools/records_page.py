@@ -22,6 +22,7 @@ from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger
 from etcd_dr.domain.keys.undo import UndoOutcome, UndoRecord
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.recovery.execution.journal import JournalEntry, RecoveryLock
+from etcd_dr.domain.sealed import SealedValues
 from etcd_dr.domain.snapshots.catalog import (
     Attestation,
     AwaitedSnapshot,
@@ -33,6 +34,7 @@ from etcd_dr.domain.snapshots.index import IndexHead
 from etcd_dr.domain.snapshots.manifest import Manifest, StageFacts
 from etcd_dr.domain.snapshots.pin import Pin, PinRelease
 from etcd_dr.domain.snapshots.slot_claims import SlotClaim, SlotDecision
+from etcd_dr.domain.snapshots.store_move import StoreMove
 from etcd_dr.domain.snapshots.verification import Verification
 
 from .reference import REFERENCE, Model, field_docstrings, inner_model, one_line, unwrap_type
@@ -42,6 +44,7 @@ PAGE = REFERENCE / "stored-records.md"
 RECORDS: Mapping[str, type[Model]] = {
     "manifest.json": Manifest,
     "stages": StageFacts,
+    "sealed": SealedValues,
     "expects": Expectations,
     "proofs": Verification,
     "pin.json": Pin,
@@ -50,6 +53,7 @@ RECORDS: Mapping[str, type[Model]] = {
     "vouched.json": Attestation,
     "cluster.json": ClusterMarker,
     "newest.json": NewestSnapshots,
+    "moved.json": StoreMove,
     "index": IndexHead,
     "removed": RemovedSnapshot,
     "changes": SegmentRecord,

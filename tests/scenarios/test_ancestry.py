@@ -523,16 +523,6 @@ def test_only_the_user_moves_the_cluster_to_a_known_clone(env: OperatorHarness, 
     assert env.catalog.newest_verified.id == (accepted if has_moved else original).id
 
 
-def test_after_a_recovery_on_new_machines_the_old_ones_are_a_clone(env: OperatorHarness) -> None:
-    save(env)
-    move_to(env, "-new")
-    recovered = save(env, accept_new_cluster_id=True, reason="recovery")
-    move_to(env, "")
-
-    assert save(env).summary.is_clone
-    assert env.catalog.newest_verified.id == recovered.id
-
-
 def test_the_operator_of_a_clone_keeps_its_schedule_and_prunes_only_its_own_snapshots(env: OperatorHarness) -> None:
     originals = ids(save(env), save(env))
     move_to(env, "-staging")

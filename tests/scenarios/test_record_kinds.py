@@ -40,6 +40,7 @@ from etcd_dr.workflows.journal.store import StoreJournal
 from etcd_dr.workflows.markers import write_marker_extension
 from etcd_dr.workflows.snapshots.removal import delete_snapshot, pin_snapshot
 from etcd_dr.workflows.snapshots.sign import SigningCandidate, attest_snapshot
+from etcd_dr.workflows.snapshots.store_move import write_store_move
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from fakes.signers import SigningUser, make_signatures
 from scenarios.operator_with_copies import OperatorWithCopies
@@ -68,6 +69,7 @@ MODELS = {
     "SegmentRecord": "changes/<id>/<segment>",
     "SlotClaim": "claims/<slot>/<number>.json",
     "SlotDecision": "claims/<slot>/decision.json",
+    "StoreMove": "moved.json",
     "UndoOutcome": "undo/<id>/finished.json",
     "UndoRecord": "undo/<id>/record.json",
     "Verification": "snapshots/<id>/proofs/<result>",
@@ -160,6 +162,7 @@ def fill_store(operator: OperatorWithCopies) -> None:
     marker = read_marker(archive)
     write_marker_extension(archive, marker.replace(etcd_cluster_ids=(*marker.etcd_cluster_ids, "1234")))
     write_maintenance_record(archive, MaintenanceRecord())
+    write_store_move(archive, operator.catalog("main"), to="/new")
     archive.write(archive.layout.root + LEDGER_NAME, ExternalBackupLedger(store="old", looking_since=marker.created_at))
     archive.store.put(archive.layout.index, b"a real index requires 24 snapshots", if_absent=True)
 
@@ -273,5 +276,6 @@ def test_operator_deletes_exactly_the_documented_kinds_and_does_not_copy_them_ba
     operator.restart(change_log=RECORDING, **short_policy)
     copy_with_operator(operator)
 
-    expected = {path for kind in KINDS if kind.deleted.startswith("Never") for path in kind.select(examples)}
+    kept = ("Never", "By `etcd-dr snapshot copy`")
+    expected = {path for kind in KINDS if kind.deleted.startswith(kept) for path in kind.select(examples)}
     assert examples.keys() & contents(operator, store).keys() == expected

@@ -17,6 +17,7 @@ import etcd_dr
 from builders.command_line import CommandLine
 from builders.planning import PlanningHarness
 from builders.recovery import make_empty_plan
+from etcd_dr.domain.changes.selection import select_snapshot
 from etcd_dr.domain.external_backups.ledger import LEDGER_NAME, ExternalBackupLedger
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
@@ -27,6 +28,7 @@ from etcd_dr.domain.snapshots.catalog import NewestSnapshots
 from etcd_dr.domain.snapshots.manifest import EarlierSnapshot
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.recovery_facts import RecoveryEnd
+from etcd_dr.domain.snapshots.selection import Latest
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.errors import EtcdDrError, ObjectLocked, RecoveryNotVouched
 from etcd_dr.workflows.changes.read import read_change_log, read_segment_header
@@ -45,6 +47,7 @@ from etcd_dr.workflows.snapshots.pin_records import remove_pin
 from etcd_dr.workflows.snapshots.removal import build_minimal_removal_record, pin_snapshot
 from etcd_dr.workflows.snapshots.sign import attest_snapshot, check_for_signing
 from etcd_dr.workflows.snapshots.slots import SlotArbiter
+from etcd_dr.workflows.snapshots.store_move import write_store_move
 from fakes.etcd_database import EtcdDatabase
 from fakes.signers import SigningUser, make_signatures
 from scenarios.operator_with_copies import OperatorWithCopies
@@ -59,6 +62,7 @@ NEVER_SIGNED = {
     "SlotClaim": "it can only make a replica wait",
 }
 UNVERIFIED_READERS = {
+    "workflows/snapshots/recoveries.py": "finds the ended recoveries, which the user can then sign",
     "workflows/archive.py": "is the reader",
     "workflows/clusters.py": "validates the marker",
     "workflows/copies/folder.py": "copies the bytes, which keep their signature",
@@ -235,6 +239,10 @@ CASES = {
     "SegmentRecord": Case(LostCluster.record_segment, lambda c: unless_rejected(c.usable_segments)),
     "SlotDecision": Case(
         LostCluster.decide_slot, lambda c: SlotArbiter(c.main, now=c.clock.monotonic)._read_decision(c.bad.taken_at)
+    ),
+    "StoreMove": Case(
+        lambda c: write_store_move(c.main, c.stored, to="s3://elsewhere"),
+        lambda c: unless_rejected(lambda: select_snapshot(c.stored, Latest(verified=True)).restore_point.snapshot.id),
     ),
     "UndoOutcome": Case(lambda c: save_undo_run(c.fakes, c.main), lambda c: unless_rejected(c.undoable_jobs)),
     "UndoRecord": Case(lambda c: save_undo_run(c.fakes, c.main), lambda c: unless_rejected(c.undoable_jobs)),

@@ -21,7 +21,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import partial
 
-from etcd_dr.domain.changes.change_log import PreviousSegment, usable_bases
+from etcd_dr.domain.changes.change_log import ChangeLog, PreviousSegment, usable_bases
 from etcd_dr.domain.changes.recording import RecordedEnd
 from etcd_dr.domain.clock_skew import MAX_SYNCED_CLOCK_SKEW, is_in_future
 from etcd_dr.domain.cluster import format_etcd_id
@@ -179,7 +179,7 @@ class ChangeRecording(BackgroundLoop):
         self._wait_for_first_reads()
         try:
             store = self._failover.choose_first_store()
-            log_end = find_resume_point(store.archive, read_resumable_log(store.archive))
+            log_end = find_resume_point(store.archive, self._own_recordings(read_resumable_log(store.archive)))
             if log_end is not None and not self._has_moved_since(log_end.base_snapshot_id):
                 return RecordingStart(log_end.end, log_end.base_snapshot_id, log_end.previous, log_end.until)
             bases = usable_bases(scope.read_catalog(store))
@@ -187,6 +187,13 @@ class ChangeRecording(BackgroundLoop):
             self.status.report_failure(error, side="storing")
             return RecordingStart(includes_history=True)
         return RecordingStart.from_snapshot(bases[-1]) if bases else RecordingStart()
+
+    def _own_recordings(self, log: ChangeLog) -> ChangeLog:
+        """Omit the recordings of a cluster on other machines, such as a trial recovery."""
+        catalog = self.scope.state.catalog
+        if catalog is None or not catalog.elsewhere:
+            return log
+        return ChangeLog(tuple(span for span in log.spans if span.bases(catalog.snapshots)))
 
     def _has_moved_since(self, snapshot_id: SnapshotId) -> bool:
         """A member at a new address may run a copy of the disk, so it must not extend the original's recording."""

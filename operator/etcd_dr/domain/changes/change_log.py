@@ -17,7 +17,7 @@ A span is a sequence of consecutive revisions within one recording. The followin
 - Segments overlap if two replicas recorded the same changes or if segments were merged. The span then uses the segment
   that ends last.
 - If two recordings overlap in time, the earlier recorder's clock is assumed to have been fast. Its overlapping
-  timestamps are ignored, but its revisions remain usable.
+  timestamps are ignored, but its revisions remain usable. A revision bump between them shows a second cluster instead.
 - If a snapshot does not match the log (`Manifest.changes`), the changes since the previous snapshot are never used.
 
 A restore point requires a base snapshot from the same cluster history, and every revision in between. The newest
@@ -44,7 +44,7 @@ from etcd_dr.domain.layout import ClusterLayout, SnapshotId, format_compact_time
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import StageFacts
-from etcd_dr.domain.snapshots.revision_bump import revision_of, share_history
+from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP, revision_of, share_history
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_duration
 
@@ -435,7 +435,7 @@ def _sort_spans(spans: Iterable[LogSpan]) -> tuple[LogSpan, ...]:
 def _mark_clock_corrections(spans: Sequence[LogSpan]) -> Iterator[LogSpan]:
     for index, span in enumerate(spans):
         for other in (*spans[max(index - 1, 0) : index], *spans[index + 1 : index + 2]):
-            has_later = span.last < other.first <= other.last
+            has_later = span.last < other.first <= other.last and not _is_bumped_copy(other, of=span)
             if (
                 has_later
                 and other.since + MAX_SYNCED_CLOCK_SKEW < span.until
@@ -443,6 +443,12 @@ def _mark_clock_corrections(spans: Sequence[LogSpan]) -> Iterator[LogSpan]:
             ):
                 span = replace(span, clock_corrected_at=other.since)  # noqa: PLW2901 - replaced by a corrected copy
         yield span
+
+
+def _is_bumped_copy(other: LogSpan, *, of: LogSpan) -> bool:
+    """Return whether a recovery has bumped the revision of `other`, so that two clusters may have run at once."""
+    reached = next((segment.name.last for segment in of.segments if segment.name.until >= other.since), of.last)
+    return other.first - reached >= MIN_BUMP // 2
 
 
 def _exclude_revisions(span: LogSpan, recording_id: str, after: int, up_to: int) -> Iterator[LogSpan]:

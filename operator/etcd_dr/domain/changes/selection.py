@@ -17,6 +17,7 @@ from datetime import datetime
 
 from etcd_dr.domain.changes.abandoned import describe_abandoned
 from etcd_dr.domain.changes.change_log import MAX_ACTIVE_LOG_AGE, ChangeLog, RecoveryWindow, RestorePoint
+from etcd_dr.domain.changes.sources import check_store_move, choose_rival
 from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.revision_bump import revision_of, revisions_between, written_ranges
@@ -56,16 +57,21 @@ def select_restore_point(
     """Return the restore point that matches the selector.
 
     This function extends `select` with point-in-time restore points and raises the same errors. It also raises
-    UsageError if a change log exists and the requested time is in the future.
+    UsageError if a change log exists and the requested time is in the future, and the errors of `sources.py`.
     """
+    warning = ""
+    if uses_content:
+        warning = check_store_move(catalog, log, selector)
+        catalog = choose_rival(catalog, log, selector)
     if not log.spans or not isinstance(selector, AtTime | AtRevision):
         selection = _snapshot_only(select(catalog, selector, uses_content=uses_content), catalog, selector)
     else:
         selection = _RestorePointResolver(catalog, log, now).select(selector, uses_content=uses_content)
     if isinstance(selector, AtRevision):
         point = selection.restore_point
-        if warning := describe_abandoned(catalog, log, point.snapshot, point.revision or 0, by=selector.by):
-            return replace(selection, note=hint(selection.note, warning), is_warning=True)
+        warning = hint(warning, describe_abandoned(catalog, log, point.snapshot, point.revision or 0, by=selector.by))
+    if warning not in selection.note:
+        return replace(selection, note=hint(selection.note, warning), is_warning=True)
     return selection
 
 
@@ -81,16 +87,22 @@ def resolve_history(catalog: Catalog, log: ChangeLog, selector: AtRevision) -> R
     history contains the revision. Raises RevisionAmbiguous if more than one history contains the revision and the
     selector specifies no time.
     """
-    logged = {}
-    for span in log.without_mismatches(catalog.snapshots).spans:
-        if bases := span.bases(catalog.snapshots):
-            logged[bases[-1].summary.id] = span.last
 
     def revision_time(snapshots: Sequence[Snapshot]) -> datetime | None:
         restore_point = log.at_revision(selector.revision, snapshots)
         return restore_point.at if restore_point is not None else None
 
+    logged = logged_revisions(catalog, log)
     return find_unique_history(catalog, selector.revision, at=selector.by, logged=logged, revision_time=revision_time)
+
+
+def logged_revisions(catalog: Catalog, log: ChangeLog) -> dict[str, int]:
+    """Return the last revision of each span, keyed by the ID of its last base snapshot."""
+    logged: dict[str, int] = {}
+    for span in log.without_mismatches(catalog.snapshots).spans:
+        if bases := span.bases(catalog.snapshots):
+            logged[bases[-1].summary.id] = max(span.last, logged.get(bases[-1].summary.id, 0))
+    return logged
 
 
 def _is_abandoned(restore_point: RestorePoint, selector: AtRevision, history: RevisionRange | None) -> bool:

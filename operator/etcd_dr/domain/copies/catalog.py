@@ -59,6 +59,7 @@ def combine_catalogs(stores: Sequence[StoreCatalog], *, now: datetime) -> Catalo
         recovered=max(recoveries, key=attrgetter("at"), default=None),
         stores=tuple(stores),
         recoveries=merge_recoveries(recovery for catalog in readable for recovery in catalog.recoveries),
+        move_record=stores[0].catalog.move_record if stores[0].catalog is not None else None,
     ).of_clone(None)
 
 

@@ -29,7 +29,7 @@ from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.records import StoredRecord
-from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus
+from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus, UncheckedSigning
 from etcd_dr.domain.snapshots.cautions import find_cautions
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
 from etcd_dr.domain.snapshots.history_tree import HistoryBranch, HistoryTree
@@ -44,6 +44,7 @@ from etcd_dr.domain.snapshots.ordering import oldest_first
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.recovery_facts import RecordedRecovery, RecoveryEnd
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.store_move import StoreMove
 from etcd_dr.domain.snapshots.timeline import Timeline
 from etcd_dr.domain.snapshots.tree_reader import read_tree
 from etcd_dr.domain.snapshots.verification import (
@@ -265,6 +266,8 @@ class Catalog:
     """The last history of the machines in question, if the cluster appears to have moved away from them."""
     is_temporary: bool = False
     """Whether the cluster has no store, and the catalog has only the backup that the user specified."""
+    move_record: StoreMove | None = None
+    """The main store's `moved.json`, which may be obsolete. Use `move`."""
 
     @cached_property
     def trusted(self) -> tuple[Snapshot, ...]:
@@ -293,6 +296,8 @@ class Catalog:
     def seen_from(self, members: Sequence[MemberUrls]) -> Catalog:
         """Return the catalog of the cluster or clone on these machines, or this catalog if they are unknown."""
         head = self.tree.head_on(members) if self.depends_on_machines else None
+        if head is None and (replacement := self.tree.find_replacement(members)) is not None:
+            return replace(self, is_located=True, left_behind=tuple(replacement[0].snapshots))
         if head is None or match_machines(head.tip.manifest.topology, members) is MachineMatch.UNKNOWN:
             return self
         left_behind = tuple(head.snapshots) if head in self.tree.left_behind else ()
@@ -317,18 +322,33 @@ class Catalog:
     @property
     def possible_moves(self) -> list[HistoryBranch]:
         """The clones that were backed up after the cluster itself, which may therefore have moved there."""
-        return list(takewhile(lambda head: head.clone != self.clone, self.tree.heads)) if self.elsewhere else []
+        if not self.elsewhere:
+            return []
+        later = takewhile(lambda head: head.clone != self.clone, self.tree.heads)
+        return list(dict.fromkeys([*later, *(head for head in self.rivals if head.clone != self.clone)]))
+
+    @property
+    def rivals(self) -> list[HistoryBranch]:
+        """The current histories of the clusters among which the user must choose, if this is one of them."""
+        rivals = self.tree.rivals if self.elsewhere else []
+        return rivals if any(head.clone == self.clone for head in rivals) else []
+
+    @property
+    def move(self) -> StoreMove | None:
+        """The record of a move to another store, unless this store has received a snapshot since."""
+        record = self.move_record
+        if record is None or not self.trusted:
+            return record
+        newest_id = self.trusted[-1].summary.id
+        is_stored = any(snapshot.summary.id == record.after for snapshot in self.trusted)
+        return None if newest_id > record.after or (is_stored and newest_id != record.after) else record
 
     @property
     def has_unchecked_signatures(self) -> bool:
-        """Whether the catalog contains signed snapshots even though no trusted signers are configured.
-
-        This suggests that the user has forgotten to configure the signers.
-        """
-        return any(
-            snapshot.summary.previous and snapshot.signature.status is SignatureStatus.NOT_CHECKED
-            for snapshot in self.snapshots
-        )
+        """Whether the newest snapshot is signed, but no signer is trusted."""
+        if (newest := self.newest) is None or newest.signature.status is not SignatureStatus.NOT_CHECKED:
+            return False
+        return bool(newest.summary.previous) or newest.signature.signing is UncheckedSigning.CONTINUES
 
     @cached_property
     def lost_ids(self) -> frozenset[str]:

@@ -34,7 +34,7 @@ def find_cautions(snapshots: Iterable[Snapshot], tree: HistoryTree) -> dict[str,
     cautions = {s.summary.id: _before_recovery(s) for s in snapshots if s.summary.is_safety_snapshot}
     for branch in tree.branches:
         loss = HistoryBreak.before(branch)
-        if branch.clone is not None:
+        if branch.clone is not None and not branch.is_undecided:
             machines = describe_machines(branch.tip)
             cautions |= {snapshot.summary.id: _clone(snapshot, machines) for snapshot in branch.snapshots}
         if loss is not None and loss.cause is ForkCause.LOSS:

@@ -60,6 +60,32 @@ def decide_ancestry(
     still_runs: StillRuns = lambda _: False,
 ) -> Ancestry:
     """Return the ancestry to record. `by_recovery` is true if a recovery takes the snapshot."""
+    ancestry = _outlive_recovery(snapshot, tree, compare) or _descend(
+        snapshot, tree, compare, by_recovery=by_recovery, still_runs=still_runs
+    )
+    has_rival = any(branch.rival for branch in tree.branches) or (ancestry.fork is not None and ancestry.fork.rival)
+    is_choice = has_rival and snapshot.summary.is_confirmed and not by_recovery
+    return ancestry.replace(chosen_by=snapshot.summary.id) if is_choice else ancestry
+
+
+def _outlive_recovery(snapshot: Snapshot, tree: HistoryTree, compare: CompareWith) -> Ancestry | None:
+    """Return the ancestry of a cluster that still runs on the machines that a recovery has replaced, or else None."""
+    replacement = tree.find_replacement(snapshot.manifest.topology)
+    if replacement is None:
+        return None
+    original, recovered = replacement
+    tip = original.tip
+    if original.is_disputed or not share_raft_log(tip, snapshot):
+        return None
+    if _judge(tip, snapshot, compare(tip)) is _Descent.LACKS_DATA:
+        return None
+    fork = Fork(cause=ForkCause.CLONE, after=tip.summary.id, rival=recovered.id)
+    return _forked(snapshot, follow_history(snapshot, original, compare), fork)
+
+
+def _descend(
+    snapshot: Snapshot, tree: HistoryTree, compare: CompareWith, *, by_recovery: bool, still_runs: StillRuns
+) -> Ancestry:
     head = tree.head_on(snapshot.manifest.topology)
     moved = _find_moved(snapshot, head, tree, compare, still_runs)
     is_alone = moved is not None and _count_old_members(moved.tip, snapshot) == 1
@@ -82,6 +108,9 @@ def decide_ancestry(
             cause=ForkCause.CLONE, after=source.tip.summary.id, shared_revision=compare(source.tip).shared_revision
         )
         ancestry = _forked(snapshot, ancestry, fork).replace(clone=snapshot.summary.id)
+    elif head is None and ancestry.history != snapshot.summary.id:
+        # The old machines keep their own history, because they may still be running.
+        ancestry = _forked(snapshot, ancestry, Fork(cause=ForkCause.RESTORE, after=source.tip.summary.id))
     # Recovering a clone on its own machines does not move the cluster there.
     has_moved = head is None if by_recovery or recovery else snapshot.summary.is_confirmed
     return ancestry.replace(clone=None) if has_moved else ancestry

@@ -28,6 +28,7 @@ class HistoryBranch:
     - `wanted_from` is the first snapshot that shows that the user wants this history.
     - `established_by` is the parent of the snapshot that first showed 30 days of backups.
     - `backed_up_for` is how long a history that lacks data had been backed up when its last snapshot was taken.
+    - `is_undecided` is true if `clone` only separates the history from its rival, and the user may want either.
     """
 
     id: str
@@ -41,6 +42,8 @@ class HistoryBranch:
     wanted_from: Snapshot | None = field(default=None, repr=False)
     established_by: str | None = None
     backed_up_for: timedelta = timedelta(0)
+    chosen_by: str | None = None
+    is_undecided: bool = False
 
     @property
     def tip(self) -> Snapshot:
@@ -66,9 +69,13 @@ class HistoryBranch:
         return self.lacks_data and self.wanted_from is None
 
     @property
+    def rival(self) -> str | None:
+        return self.fork.rival if self.fork is not None else None
+
+    @property
     def is_unconfirmed_move(self) -> bool:
         """Whether the only member has another address now. A copy of its disk looks the same until both are backed up."""
-        if self.fork is None or self.fork.cause is not ForkCause.CLONE or self.clone or self.accepted_by:
+        if self.fork is None or self.fork.cause is not ForkCause.CLONE or self.clone or self.accepted_by or self.rival:
             return False
         return not self.snapshots or self.tip.confirmed_at - self.started_at < _ACCEPT_AFTER
 
@@ -95,7 +102,8 @@ class HistoryBranch:
             history=self.id,
             fork=self.fork,
             accepted_by=self.accepted_by,
-            clone=self.clone,
+            chosen_by=self.chosen_by,
+            clone=None if self.is_undecided else self.clone,
             backed_up_seconds=int(self.backed_up_for.total_seconds())
             if self.lacks_data and not self.accepted_by
             else None,
@@ -119,12 +127,18 @@ class HistoryBranch:
 
 @dataclass
 class HistoryTree:
-    """`branches` are ordered by their newest snapshots, and `branch_of` is keyed by snapshot ID."""
+    """`branches` are ordered by their newest snapshots, and `branch_of` is keyed by snapshot ID.
+
+    Two clusters are *rivals* if a recovery created one on other machines, and the original was backed up afterward.
+    Either the recovery was a trial, or lost machines have returned. `rivals` has the current history of each, starting
+    with the original's, until the user chooses one or the other has not been backed up for 30 days.
+    """
 
     recoveries: Sequence[RecordedRecovery] = ()
     branches: list[HistoryBranch] = field(default_factory=list)
     branch_of: dict[str, HistoryBranch] = field(default_factory=dict)
     outdated_ids: set[str] = field(default_factory=set)
+    rivals: list[HistoryBranch] = field(default_factory=list)
 
     def current(self, clone: str | None = None) -> HistoryBranch | None:
         """Return the history that the cluster, or the given clone, last had."""
@@ -153,6 +167,61 @@ class HistoryTree:
             return next((head for head in matches if head.clone is None and matches[head] is best), None)
         return next((head for head in matches if matches[head] is best), None) if best else None
 
+    @property
+    def replacements(self) -> Iterator[tuple[HistoryBranch, HistoryBranch]]:
+        """Each history that a recent recovery has continued on other machines, with its successor, newest first."""
+        if (current := self.current()) is None:
+            return
+        for new in current.lineage():
+            old = new.parent
+            if old is None or new.fork is None or current.tip.confirmed_at - new.started_at >= _ACCEPT_AFTER:
+                return
+            machines = match_machines(old.tip.manifest.topology, new.tip.manifest.topology)
+            if machines is MachineMatch.NONE and new.fork.cause is not ForkCause.CLONE and old.clone is None:
+                yield old, new
+
+    def find_replacement(self, members: Sequence[MemberUrls]) -> tuple[HistoryBranch, HistoryBranch] | None:
+        """Return the entry of `replacements` for these machines, unless they have a later history."""
+        for old, new in self.replacements:
+            if match_machines(old.tip.manifest.topology, members) > MachineMatch.UNKNOWN:
+                return (old, new) if self.head_on(members) is None else None
+        return None
+
+    def is_clone_on(self, members: Sequence[MemberUrls]) -> bool:
+        """Return whether a cluster on these machines can only be a clone."""
+        if (head := self.head_on(members)) is not None:
+            return head.clone is not None and not head.is_undecided
+        return self.current() is not None and self.find_replacement(members) is None
+
+    def separate_rivals(self) -> None:
+        """Make one of each two rivals a clone. Call this after all snapshots have been added."""
+        by_id = {branch.id: branch for branch in self.branches}
+        for original in sorted(self.branches, key=attrgetter("id"), reverse=True):
+            if (recovered := by_id.get(original.rival or "")) is not None:
+                self._separate(original, recovered)
+        if self.rivals and (current := self.current()) is not None:
+            self.rivals.insert(0, current)
+
+    def _separate(self, original: HistoryBranch, recovered: HistoryBranch) -> None:
+        sides = {
+            root: [b for b in self.branches if b.clone in (None, root.id) and root in b.lineage()]
+            for root in (original, recovered)
+        }
+        heads = {root: b for root, side in sides.items() for b in side if not self._is_aborted(b)}
+        if len(heads) < len(sides):
+            return
+        pairs = (original, recovered), (recovered, original)
+        loser = next((root for root, other in pairs if _has_lost(heads[root], to=heads[other])), None)
+        for branch in sides[loser or recovered]:
+            branch.clone = (loser or recovered).id
+            branch.is_undecided = loser is None
+        if loser is None:
+            self.rivals.append(heads[recovered])
+        elif loser is original:  # The original's later rivals lose with it.
+            for branch in self.branches:
+                branch.is_undecided &= original not in branch.lineage()
+            self.rivals = [head for head in self.rivals if head.is_undecided]
+
     def start(self, history: str, ancestry: Ancestry, *, is_inferred: bool) -> HistoryBranch:
         parent = self._find_parent(ancestry)
         return HistoryBranch(
@@ -162,8 +231,9 @@ class HistoryTree:
     def add(self, snapshot: Snapshot, branch: HistoryBranch, ancestry: Ancestry) -> None:
         summary = snapshot.summary
         self.branch_of[summary.id] = branch
-        if ancestry.clone is None or branch.is_unconfirmed_move:
+        if ancestry.clone is None or branch.is_unconfirmed_move or branch.rival:
             branch.clone = ancestry.clone
+        branch.chosen_by = ancestry.chosen_by or branch.chosen_by
         branch.accepted_by = ancestry.accepted_by or branch.accepted_by
         if branch.lacks_data:
             is_established = branch.count_backup_time(snapshot, ancestry) >= _ACCEPT_AFTER
@@ -200,3 +270,12 @@ class HistoryTree:
         return branch.fork is not None and any(
             recovery.id == branch.fork.recovery and recovery.end is RecoveryEnd.ABORTED for recovery in self.recoveries
         )
+
+
+def _has_lost(head: HistoryBranch, *, to: HistoryBranch) -> bool:
+    """Return whether the cluster of `head` counts as a clone of its rival."""
+    if head.chosen_by != to.chosen_by:
+        return (head.chosen_by or "") < (to.chosen_by or "")
+    if head.tip.summary.is_clone != to.tip.summary.is_clone:
+        return head.tip.summary.is_clone
+    return to.tip.confirmed_at - head.tip.taken_at >= _ACCEPT_AFTER

@@ -16,17 +16,17 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from functools import partial
 from types import MappingProxyType
 
-from etcd_dr.domain.backup_names import MONTHS, ZONE_OFFSET_HOURS, time_in_name
-from etcd_dr.domain.layout import format_compact_time, parse_compact_time
+from etcd_dr.domain.cluster import INITIAL_REVISION
+from etcd_dr.domain.layout import format_compact_time
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry
-from etcd_dr.domain.snapshots.clones import describe_machines
+from etcd_dr.domain.snapshots.clones import describe_machines, describe_rivals
 from etcd_dr.domain.snapshots.ordering import is_time_upper_bound
-from etcd_dr.domain.snapshots.relative_time import parse_relative_time
+from etcd_dr.domain.snapshots.relative_time import parse_absolute_time, parse_relative_time
 from etcd_dr.domain.snapshots.revision_bump import revision_of, revisions_between, written_ranges
 from etcd_dr.domain.snapshots.revision_ranges import RevisionRange, revision_ranges
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -52,7 +52,6 @@ _MAX_LISTED_SNAPSHOTS = 8
 _UNDELETE = hint("Restore the hidden snapshots first:", ShellCommand("etcd-dr snapshot undelete"))
 ALIASES = ("latest", "latest-verified")
 _PREFIX = re.compile(r"[0-9a-ftz-]{1,40}")
-_DATE = re.compile(r"\d{4}-\d{2}-\d{2}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,56 +154,13 @@ def parse_time_selector(text: str, *, now: datetime | None = None) -> AtTime:
     text = text.strip()
     if now is not None and (relative := parse_relative_time(text, now=now)) is not None:
         return AtTime(*relative, is_relative=parse_relative_time(text, now=now + timedelta(seconds=1)) != relative)
-    try:
-        return AtTime(parse_compact_time(text))
-    except ValueError:
-        pass
-    assumptions = ["midnight"] if _DATE.fullmatch(text) else []
-    try:
-        parsed = datetime.fromisoformat(re.sub(r"\s+(?=[+-]\d\d:?\d\d$)", "", text))  # `stat` prints this space.
-        if parsed.tzinfo is None:
-            parsed = parsed.replace(tzinfo=UTC)
-            assumptions.append("UTC")
-        return AtTime(parsed.astimezone(UTC), " ".join(assumptions))
-    except (ValueError, OverflowError) as error:
-        if (selector := _parse_date_output(text)) is not None:
-            return selector
+    if (absolute := parse_absolute_time(text)) is None:
         raise UsageError(
             "invalid time format",
             subject=repr(text[:80]),
             next_step="Specify a time such as 2026-08-20T03:00:00Z or 2026-08-20T05:00:00+02:00.",
-        ) from error
-
-
-def _parse_date_output(text: str) -> AtTime | None:
-    """Parse the output of the `date` command, or return None if the text is not recognized.
-
-    Text with unknown words is rejected because those words may change the meaning, as in `2 days before 2026-08-20`. A
-    Unix timestamp needs an `@` prefix to distinguish it from a revision.
-    """
-    known = {
-        *ZONE_OFFSET_HOURS,
-        "T",
-        "AM",
-        "PM",
-        "MON",
-        "TUE",
-        "WED",
-        "THU",
-        "FRI",
-        "SAT",
-        "SUN",
-        *map(str.upper, MONTHS),
-    }
-    if not known.issuperset(re.findall(r"[^\W\d_]+", text.upper())) or re.fullmatch(r"1\d+", text):
-        return None
-    parsed = time_in_name(text.lstrip("@").replace("/", "-"))
-    has_zone = re.search(r":\d\d\s*[+\u2212-][\d:]+$", text) is not None
-    if parsed is None or (parsed.is_date_only and ":" in text) or (parsed.assumption and has_zone):
-        return None
-    if parsed.is_date_only:
-        return AtTime(parsed.timestamp, "midnight UTC")
-    return AtTime(parsed.timestamp, "UTC" if parsed.assumption else "")
+        )
+    return AtTime(*absolute)
 
 
 def select(
@@ -423,6 +379,8 @@ def describe_skipped(catalog: Catalog, *, after: Snapshot, until: datetime | Non
     if unreadable:
         notes.append(f"cannot read the newer snapshot {unreadable[-1].name}: {unreadable[-1].reason}")
     notes += _timeline_notes(catalog, after, until)
+    if until is None and (move := catalog.move) is not None:
+        notes.append(move.description)
     number = sum(
         snapshot.order > after.order and (until is None or snapshot.taken_at <= until) for snapshot in catalog.unsigned
     )
@@ -441,7 +399,11 @@ def _timeline_notes(catalog: Catalog, selected: Snapshot, until: datetime | None
         )
     if until is None and not catalog.is_located:
         for clone in catalog.possible_moves:
-            yield f"skipped the newer snapshot {clone.tip.id}, which is from a clone on {describe_machines(clone.tip)}"
+            if clone not in catalog.rivals:
+                machines = describe_machines(clone.tip)
+                yield f"skipped the newer snapshot {clone.tip.id}, which is from a clone on {machines}"
+        if catalog.rivals:
+            yield describe_rivals(catalog.rivals)
     if catalog.left_behind and selected.order > catalog.left_behind[-1].order:
         yield (
             f"snapshot {selected.id} is from another address than the running member has, so it may be from a copy of "
@@ -483,9 +445,12 @@ def _at_revision(catalog: Catalog, revision: int, by: datetime | None) -> Snapsh
         if revision_of(snapshot) <= revision and (by is None or snapshot.taken_at <= by)
     ]
     if history is not None:
+        earlier = candidates[-1:]
         # By the specified time, the cluster may have had a later history that is not known to contain the revision.
         is_excluded = history.excludes if by is None else partial(history.supersedes, at=by)
         candidates = [snapshot for snapshot in candidates if not is_excluded(snapshot, revision_of(snapshot))]
+        if earlier and not candidates and by is None and history.written.after > INITIAL_REVISION:
+            raise _unknown_origin_error(catalog, revision, before=earlier[0], after=history.snapshots[0])
     if not candidates:
         lowest = sorted(catalog.snapshots, key=revision_of)[:1]
         raise _not_found(catalog, f"no snapshot was taken at or before revision {revision}", near=lowest)
@@ -504,6 +469,19 @@ def _at_revision(catalog: Catalog, revision: int, by: datetime | None) -> Snapsh
     return SnapshotSelection(selected, is_exact=False, note=f"the snapshot is at revision {at}, {distance}")
 
 
+def _unknown_origin_error(catalog: Catalog, revision: int, *, before: Snapshot, after: Snapshot) -> RevisionAmbiguous:
+    choices = [
+        (f"{label}, revision {revision_of(snapshot)}", f"--at {format_rfc3339(snapshot.taken_at)}")
+        for label, snapshot in (("before the restore, possibly with discarded data", before), ("after it", after))
+    ]
+    return RevisionAmbiguous(
+        f"revision {revision} was written after a restore, and before the first snapshot of the restored cluster. That "
+        "restore may have discarded the data of the earlier snapshots",
+        subject=catalog.cluster,
+        choices=choices,
+    )
+
+
 def find_unique_history(
     catalog: Catalog,
     revision: int,
@@ -517,6 +495,8 @@ def find_unique_history(
     Raises RevisionAmbiguous if several histories match, so that an abandoned history is never restored by accident. The
     `revision_time` callback takes a history's snapshots and looks up the revision's timestamp in the change log.
 
+    The current history may have reached any revision since its last backup, unless the cluster has lost all its data.
+
     If `at` is specified, returns the matching history that had the last snapshot by that time, and never raises.
     """
     ranges = revision_ranges(catalog.tree, catalog.snapshots, logged=logged)
@@ -524,6 +504,12 @@ def find_unique_history(
     if at is not None:
         last_orders = {history: last.order for history in histories if (last := history.last_by(at)) is not None}
         return max(last_orders, key=last_orders.__getitem__, default=None)
+    head = catalog.timeline.head
+    is_emptied = (loss := catalog.timeline.loss) is not None and loss.fork.shared_revision is None
+    current = next((history for history in ranges if head is not None and head.tip in history), None)
+    if current is not None and revision > current.written.up_to and not is_emptied:
+        is_newest = all(history.snapshots[0].order < current.snapshots[0].order for history in histories)
+        histories += [current] if is_newest else []
     if len(histories) < 2:
         return histories[0] if histories else None
     choices: list[tuple[str, str]] = []
@@ -545,8 +531,8 @@ def find_unique_history(
         )
         choices.append((f"{since}, revision {available_revision}", option))
     raise RevisionAmbiguous(
-        f"revision {revision} is ambiguous: it exists in {len(choices)} histories. Revision numbers were reused after "
-        "the cluster was restored to an older revision or bootstrapped again",
+        f"revision {revision} is ambiguous: it may exist in {len(choices)} histories. Revision numbers are reused "
+        "after the cluster was restored to an older revision or bootstrapped again",
         subject=catalog.cluster,
         choices=choices,
     )

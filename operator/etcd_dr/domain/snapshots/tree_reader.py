@@ -32,6 +32,7 @@ def read_tree(snapshots: Iterable[Snapshot], recoveries: Iterable[RecordedRecove
         branch = branch or tree.start(ancestry.history, ancestry, is_inferred=ancestry is not recorded)
         by_history[ancestry.history] = by_history[recorded.history or ancestry.history] = branch
         tree.add(snapshot, branch, ancestry)
+    tree.separate_rivals()
     return tree
 
 

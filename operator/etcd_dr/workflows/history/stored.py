@@ -13,11 +13,12 @@ from functools import cached_property
 
 from etcd_dr.domain.changes.abandoned import describe_abandoned
 from etcd_dr.domain.changes.change_log import ChangeLog, LogSpan
-from etcd_dr.domain.changes.selection import resolve_history
+from etcd_dr.domain.changes.selection import logged_revisions, resolve_history
 from etcd_dr.domain.database import KeyVersion, parse_record_key
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.keys.timeline import ObservedChange
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.clones import describe_rivals
 from etcd_dr.domain.snapshots.revision_bump import revision_of, share_history
 from etcd_dr.domain.snapshots.revision_ranges import RevisionRange, revision_ranges
 from etcd_dr.domain.snapshots.selection import AtRevision
@@ -130,6 +131,10 @@ class StoredHistory:
         self._warn = warn
         self._stack = ExitStack()
         self._loaded: tuple[Snapshot, DatabaseHistory] | None = None
+        if catalog.move is not None:
+            warn(catalog.move.description)
+        if catalog.rivals and not catalog.is_located:
+            warn(f"only the backups of the original machines are searched: {describe_rivals(catalog.rivals)}")
 
     def close(self) -> None:
         self._loaded = None
@@ -252,7 +257,7 @@ class StoredHistory:
         return [(span, bases) for span in self.spans if (bases := span.bases(self.catalog.snapshots))]
 
     def _current_history(self) -> RevisionRange | None:
-        histories = revision_ranges(self.catalog.tree, self.snapshots)
+        histories = revision_ranges(self.catalog.tree, self.snapshots, logged=logged_revisions(self.catalog, self.log))
         return next((history for history in histories if self.snapshots[-1] in history), None)
 
     def _snapshot_source(self, snapshot: Snapshot, *, after: int = 0) -> DatabaseSource:

@@ -157,7 +157,8 @@ class Predecessors:
 
 def _possible_parents(catalog: Catalog) -> list[Snapshot]:
     tree = catalog.tree
-    return [branch.tip for head in (*tree.heads, *tree.left_behind) for branch in head.plausible()]
+    heads = (*tree.heads, *tree.left_behind, *(old for old, _ in tree.replacements))
+    return list(dict.fromkeys(branch.tip for head in heads for branch in head.plausible()))
 
 
 def _read_log_ends(archive: Archive, catalog: Catalog) -> dict[Snapshot, SegmentRecord]:

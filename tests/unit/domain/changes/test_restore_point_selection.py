@@ -9,12 +9,13 @@ import pytest
 
 from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint, Segment, SegmentName
 from etcd_dr.domain.changes.selection import DrillRestorePoint, pick_random_restore_point, select_restore_point
+from etcd_dr.domain.snapshots.ancestry import Ancestry, Fork, ForkCause
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime, parse_time_selector
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import RevisionAmbiguous, SnapshotNotFound, UsageError
 from etcd_dr.hints import hint_commands
-from fakes.catalog import State, catalog_of, snapshot
+from fakes.catalog import State, catalog_of, snapshot, with_manifest
 
 NOON = datetime(2026, 8, 20, 12, tzinfo=UTC)
 
@@ -155,15 +156,63 @@ def test_uses_an_earlier_history_if_no_other_history_reached_the_revision() -> N
 
 
 @pytest.mark.parametrize("log", [LOG, ChangeLog.of([])], ids=["change log", "snapshots only"])
-@pytest.mark.parametrize("by", [None, minute(119)], ids=["no time", "before the first snapshot after the restore"])
 @pytest.mark.parametrize("revision", [1400, 1450, 1600])
-def test_warns_about_an_abandoned_history(log: ChangeLog, by: datetime | None, revision: int) -> None:
+def test_warns_about_an_abandoned_history(log: ChangeLog, revision: int) -> None:
     restored = restored_snapshot(minute(120), revision=1010, restored_from=1000)
 
-    selection = select_restore_point(catalog_of(FIRST, SECOND, restored), log, AtRevision(revision, by=by))
+    selection = select_restore_point(catalog_of(FIRST, SECOND, restored), log, AtRevision(revision, by=minute(119)))
 
     assert selection.is_warning
     assert "is from an abandoned history" in selection.note
+
+
+def continued(first: Snapshot, later: Snapshot) -> tuple[Snapshot, Snapshot]:
+    """Record one history, as a writer does if the restore has lost only writes that it cannot compare."""
+    ancestry = Ancestry(history=str(first.id))
+    return with_manifest(first, ancestry=ancestry), with_manifest(
+        later, ancestry=ancestry.replace(parent=str(first.id))
+    )
+
+
+def test_a_restore_within_a_history_makes_the_logged_revisions_ambiguous() -> None:
+    first, restored = continued(FIRST, restored_snapshot(minute(120), revision=1300, restored_from=1000))
+    catalog = catalog_of(first, restored)
+
+    assert select_restore_point(catalog, LOG, AtRevision(1250)).restore_point == RestorePoint.of(first)
+    with pytest.raises(RevisionAmbiguous):
+        select_restore_point(catalog, LOG, AtRevision(1100))
+
+
+def test_a_revision_after_a_bump_does_not_replay_the_discarded_change_log() -> None:
+    first, restored = continued(FIRST, restored_snapshot(minute(120), revision=1_001_010, restored_from=1_001_000))
+
+    point = select_restore_point(catalog_of(first, restored), LOG, AtRevision(1_001_005)).restore_point
+
+    assert (point.snapshot, point.revision) == (first, 1000)
+
+
+@pytest.mark.parametrize("log", [LOG, ChangeLog.of([])], ids=["change log", "snapshots only"])
+def test_a_revision_after_a_manual_bump_needs_a_choice_if_the_restored_data_is_unknown(log: ChangeLog) -> None:
+    restored = restored_snapshot(minute(120), revision=1_001_010, restored_from=1_001_000)
+
+    with pytest.raises(RevisionAmbiguous) as raised:
+        select_restore_point(catalog_of(FIRST, SECOND, restored), log, AtRevision(1_001_005))
+
+    assert [command.split()[-1] for command in hint_commands(raised.value.next_step)] == [
+        "2026-08-20T13:00:00Z",
+        "2026-08-20T14:00:00Z",
+    ]
+
+
+def test_a_small_bump_does_not_bring_back_a_snapshot_that_the_restore_is_known_to_lack() -> None:
+    last = original_snapshot(minute(90), revision=3000)
+    restored = restored_snapshot(minute(120), revision=3500, restored_from=2000)
+    fork = Fork(cause=ForkCause.OLDER_RESTORE, after=str(last.id), shared_revision=1000)
+    restored = with_manifest(restored, ancestry=Ancestry(history=str(restored.id), fork=fork))
+
+    selection = select_restore_point(catalog_of(FIRST, SECOND, last, restored), ChangeLog(()), AtRevision(3200))
+
+    assert selection.restore_point.snapshot == FIRST
 
 
 @pytest.mark.parametrize(

@@ -27,7 +27,14 @@ from etcd_dr.domain.snapshots.selection import (
     trust_snapshots,
 )
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.errors import ManifestVersionUnknown, SnapshotAmbiguous, SnapshotNotFound, SnapshotNotVouched, UsageError
+from etcd_dr.errors import (
+    ManifestVersionUnknown,
+    RevisionAmbiguous,
+    SnapshotAmbiguous,
+    SnapshotNotFound,
+    SnapshotNotVouched,
+    UsageError,
+)
 from etcd_dr.hints import hint_commands
 from fakes.catalog import (
     catalog_of,
@@ -237,19 +244,23 @@ def test_time_after_a_restore_skips_the_snapshots_of_the_abandoned_history() -> 
     assert not selection.is_exact
 
 
-def test_revision_from_before_a_restore_skips_the_snapshots_after_the_restore() -> None:
+def test_discarded_revision_needs_a_time_because_the_restored_cluster_may_have_reached_it() -> None:
     shared = snapshot("2026-08-17", revision=100, entries=100)
     abandoned = snapshot("2026-08-18", revision=150, entries=150)
     restored = snapshot("2026-08-19", revision=120, entries=25)
 
-    assert select(catalog_of(shared, abandoned, restored), AtRevision(140)).snapshot == shared
+    catalog = catalog_of(shared, abandoned, restored)
+
+    assert select(catalog, AtRevision(140, by=abandoned.taken_at)).snapshot == shared
+    with pytest.raises(RevisionAmbiguous):
+        select(catalog, AtRevision(140))
 
 
-def test_revision_selects_the_closest_snapshot_even_if_it_is_not_the_newest() -> None:
-    closest = snapshot("2026-08-18", revision=150, entries=150)
+def test_revision_after_all_snapshots_selects_the_current_history() -> None:
+    abandoned = snapshot("2026-08-18", revision=150, entries=150)
     restored = snapshot("2026-08-19", revision=120, entries=25)
 
-    assert select(catalog_of(closest, restored), AtRevision(160)).snapshot == closest
+    assert select(catalog_of(abandoned, restored), AtRevision(160)).snapshot == restored
 
 
 def test_time_selects_the_newest_snapshot_if_no_history_contains_the_revision() -> None:

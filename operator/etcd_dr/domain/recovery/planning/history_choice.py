@@ -24,7 +24,7 @@ from etcd_dr.domain.recovery.candidate import (
 )
 from etcd_dr.domain.recovery.planning.past_failures import PastRecovery
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.clones import describe_machines
+from etcd_dr.domain.snapshots.clones import describe_machines, describe_rivals
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.selection import AtTime, Latest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -42,22 +42,27 @@ def plausible_histories(catalog: Catalog, options: PlanOptions, *, has_quorum: b
     histories = catalog.timeline.plausible_histories(is_rollback=is_rollback)
     if catalog.left_behind:
         first, *later = histories
-        event = f"the member was cloned or moved to {describe_machines(catalog.snapshots[-1])}"
+        event = f"the cluster was cloned or moved to {describe_machines(catalog.snapshots[-1])}"
         histories = (History(catalog.left_behind), replace(first, event=event), *later)
     for head in () if catalog.is_located else catalog.possible_moves:
         first, *later = catalog.of_clone(head.clone).timeline.plausible_histories(is_rollback=is_rollback)
         event = f"the cluster was cloned or moved to {describe_machines(head.tip)}"
+        if head in catalog.rivals:
+            event = describe_rivals(catalog.rivals)
         histories += (replace(first, event=event), *later)
     return histories
 
 
 def find_ambiguous_history(
-    histories: Sequence[History], options: PlanOptions, *, log: ChangeLog | None
+    histories: Sequence[History], options: PlanOptions, *, log: ChangeLog | None, are_concurrent: bool = False
 ) -> Ambiguity | None:
-    """Return the choice between the plausible histories. `log` is None if the restore does not use the change log."""
+    """Return the choice between the plausible histories.
+
+    `log` is None if the restore does not use the change log. `are_concurrent` is true if a time identifies no history.
+    """
     if not (options.selector is None or isinstance(options.selector, Latest)):
         return None
-    alternatives = tuple(_newest_restore_points(histories, log or _NO_LOG))
+    alternatives = tuple(_newest_restore_points(histories, log or _NO_LOG, by_revision=are_concurrent))
     if len(alternatives) < 2:
         return None
     events = (history.event for history in histories[1:])
@@ -65,7 +70,9 @@ def find_ambiguous_history(
     return Ambiguity(reason, alternatives, planned=alternatives[0])
 
 
-def _newest_restore_points(histories: Sequence[History], log: ChangeLog) -> Iterator[RestoreAlternative]:
+def _newest_restore_points(
+    histories: Sequence[History], log: ChangeLog, *, by_revision: bool
+) -> Iterator[RestoreAlternative]:
     for history in histories:
         snapshot = history.newest_verified
         if snapshot is None:
@@ -75,7 +82,7 @@ def _newest_restore_points(histories: Sequence[History], log: ChangeLog) -> Iter
             yield describe_restore_point(snapshot)
         else:
             yield RestoreAlternative(
-                flags=f"--at {format_rfc3339(end.at)}",
+                flags=f"--at-revision {end.revision}" if by_revision else f"--at {format_rfc3339(end.at)}",
                 description=_describe(end.snapshot, log_until=end.at),
                 revision=end.revision or revision_of(snapshot),
             )
@@ -114,6 +121,19 @@ def find_moved_restore_point(
         )
     points = (describe_restore_point(snapshot, last.plan.chosen.restore_point), *offered.alternatives)
     return replace(offered, reason=hint(reason, offered.reason), alternatives=tuple(dict.fromkeys(points)))
+
+
+def find_moved_store(offered: Ambiguity, catalog: Catalog, options: PlanOptions) -> Ambiguity | None:
+    """Require the user to select one of the `offered` points, if the newest data is in another store."""
+    move = catalog.move
+    if move is None or not move.is_trusted or not (options.selector is None or isinstance(options.selector, Latest)):
+        return None
+    reason = hint(
+        f"This is not the cluster's current store: {move.description}.",
+        move.suggest(f"etcd-dr restore --cluster {catalog.cluster}"),
+        "Use this store only if the new one is lost.",
+    )
+    return replace(offered, reason=hint(reason, offered.reason))
 
 
 def describe_restore_point(snapshot: Snapshot, restore_point: LogRestorePoint | None = None) -> RestoreAlternative:

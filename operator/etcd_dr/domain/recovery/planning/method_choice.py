@@ -29,7 +29,7 @@ from etcd_dr.domain.recovery.planning.old_members import describe_unstoppable_me
 from etcd_dr.domain.recovery.planning.planner import build_no_method_error
 from etcd_dr.domain.recovery.planning.source_choice import replay_problem
 from etcd_dr.domain.recovery.planning.start_and_repair import describe_unbindable_members
-from etcd_dr.domain.snapshots.selection import AtTime, ById, Selector, parse_selector, parse_time_selector
+from etcd_dr.domain.snapshots.selection import AtRevision, AtTime, ById, Selector, parse_selector, parse_time_selector
 from etcd_dr.errors import NodeUnreachable, NothingPossible
 from etcd_dr.hints import ShellCommand, format_flags, hint, problem_advice, problem_summary
 
@@ -87,6 +87,8 @@ NO_CHOICE = RecoveryChoice()
 
 def selector_of(alternative: RestoreAlternative) -> Selector:
     option, value = alternative.flags.split()
+    if option == "--at-revision":
+        return AtRevision(int(value))
     return parse_time_selector(value) if option == "--at" else parse_selector(value)
 
 

@@ -55,6 +55,7 @@ from etcd_dr.domain.recovery.planning.history_choice import (
     describe_restore_point,
     find_ambiguous_history,
     find_moved_restore_point,
+    find_moved_store,
     plausible_histories,
     require_choice,
 )
@@ -181,10 +182,12 @@ def _find_ambiguity(situation: RecoverySituation, restore: Candidate, choice: Sn
         plausible_histories(catalog, options, has_quorum=assessment.has_quorum),
         options,
         log=log.without_mismatches(catalog.snapshots) if log is not None else None,
+        are_concurrent=bool(catalog.rivals),
     )
     selected = describe_restore_point(choice.snapshot, restore.restore_point)
     offered = by_history or Ambiguity("", (selected,), planned=selected)
-    return find_moved_restore_point(offered, catalog, options, situation.past_recoveries) or by_history
+    ambiguity = find_moved_restore_point(offered, catalog, options, situation.past_recoveries) or by_history
+    return find_moved_store(ambiguity or offered, catalog, options) or ambiguity
 
 
 def _rebuild_candidate(

@@ -67,9 +67,8 @@ from etcd_dr.hints import ShellCommand, combine_problems, hint
 _RECENT_SEGMENT_COUNT = 5
 _MAX_LISTED_SNAPSHOTS = 3
 _NO_TRUSTED_SIGNER_NOTE = (
-    "cannot verify the snapshot's signature, because no trusted signer is configured. The snapshot "
-    "could have been "
-    "forged. Specify the signer's public key with --signer FILE"
+    "cannot verify the snapshot's signature, because no signer is trusted. The snapshot could have been forged. "
+    "Specify your key with --identity FILE, or a separate signer with --signer FILE"
 )
 
 
@@ -333,6 +332,8 @@ def _default_snapshot(
             snapshot, known_cluster_ids, options, is_requested=False, has_several_clusters=has_several_clusters
         )
         if not rejection:
+            if snapshot.signature.status is SignatureStatus.NOT_CHECKED and catalog.unsigned:
+                return _encrypted_or_not(snapshot, catalog.unsigned[-1])
             newer = describe_skipped(catalog, after=snapshot)
             catalog_notes = [newer] if newer else []
             if catalog.has_unchecked_signatures:
@@ -365,6 +366,19 @@ def _default_snapshot(
         (),
         Preconditions(hint(_explain_no_snapshot(catalog, skipped), *unreadable)),
     )
+
+
+def _encrypted_or_not(encrypted: Snapshot, unencrypted: Snapshot) -> SnapshotChoice:
+    """Without signatures, a forged snapshot looks like one from an operator whose encryption was disabled."""
+    problem = hint(
+        f"the newest snapshot, {unencrypted.id}, is not encrypted and has no trusted signature. Either encryption was "
+        "disabled, or someone else has written to the store. Nothing was changed",
+        "To restore the last encrypted snapshot, run:",
+        ShellCommand(f"etcd-dr restore {encrypted.id}"),
+        "If you have disabled encryption, run:",
+        ShellCommand("etcd-dr restore --no-encryption"),
+    )
+    return SnapshotChoice(None, (), Preconditions(problem))
 
 
 def _explain_no_snapshot(catalog: Catalog, skipped: Sequence[str]) -> str:
