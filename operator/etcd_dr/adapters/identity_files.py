@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from pyrage import IdentityError, x25519
 
-from etcd_dr.domain.key_text import decode_key_file, find_identity_entries
+from etcd_dr.domain.key_text import IdentityEntry, decode_key_file, find_identity_entries
 from etcd_dr.domain.snapshots.keys import AvailableKeys
 from etcd_dr.domain.text import as_utf8
 from etcd_dr.input_files import read_input_file
@@ -44,6 +44,14 @@ def known_keys(encryption: EncryptionSection) -> AvailableKeys:
         tuple(unidentified_files),
         _configured_recipients(encryption) if encryption.enabled else frozenset(),
     )
+
+
+def recipient_of(identity: IdentityEntry) -> str:
+    """Return an identity's recipient. For a post-quantum key, that is the one in the file's comment, if any."""
+    try:
+        return str(x25519.Identity.from_str(identity.text).to_public())
+    except IdentityError:
+        return identity.recipient
 
 
 def _configured_recipients(encryption: EncryptionSection) -> frozenset[str]:

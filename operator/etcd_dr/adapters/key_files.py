@@ -13,12 +13,12 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from etcd_dr.domain.key_text import decode_key_file, find_identity_entries
+from etcd_dr.domain.key_text import IdentityEntry, decode_key_file, find_identity_entries
 from etcd_dr.domain.signatures import Signer
 from etcd_dr.domain.text import as_utf8
 from etcd_dr.input_files import read_input_file
@@ -29,7 +29,9 @@ if TYPE_CHECKING:
 _MAX_FILE_BYTES = 1 << 20
 _DERIVATION_INFO = b"etcd-dr signing key v1"
 _COMMENT_LABEL = "etcd-dr signer:"
-_SIGNER_COMMENT = re.compile(rf"{_COMMENT_LABEL}\s+(ssh-ed25519)\s+(AAAAC3NzaC1lZDI1NTE5[A-Za-z0-9+/]{{48}})")
+_SIGNER_COMMENT = re.compile(
+    rf"{_COMMENT_LABEL}\s+(ssh-ed25519)\s+(AAAAC3NzaC1lZDI1NTE5[A-Za-z0-9+/]{{48}})(?: for (age1[a-z0-9]+))?"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,12 +40,13 @@ class KeyFile:
 
     path: Path
     requires_signatures: bool = False
-    listed_keys: tuple[str, ...] = ()
-    identities: tuple[str, ...] = field(default=(), repr=False)
+    listed_keys: Mapping[str, str] = field(default_factory=dict)
+    """Maps each listed public key to the recipient of the identity that it is derived from, if the file states it."""
+    identities: tuple[IdentityEntry, ...] = ()
     """The secret age identities. A plugin's identity is omitted, because it may only refer to a hardware key."""
 
     def derive_keys(self) -> tuple[Ed25519SigningKey, ...]:
-        return tuple(map(derive_signing_key, self.identities))
+        return tuple(derive_signing_key(identity.text) for identity in self.identities)
 
     def signers(self) -> tuple[Signer, ...]:
         """Return the listed signers and the derived signers, named after the file."""
@@ -53,9 +56,12 @@ class KeyFile:
 
 def read_key_file(path: Path) -> KeyFile:
     try:
-        body = read_input_file(path, limit_bytes=_MAX_FILE_BYTES)
+        return parse_key_file(read_input_file(path, limit_bytes=_MAX_FILE_BYTES), path)
     except OSError:
         return KeyFile(path)
+
+
+def parse_key_file(body: bytes, path: Path) -> KeyFile:
     decoded = decode_key_file(body)
     # For a signing key, `decode_key_file` returns only the key.
     text = as_utf8(body).decode(errors="replace") if "PRIVATE KEY-----" in decoded else decoded
@@ -63,8 +69,8 @@ def read_key_file(path: Path) -> KeyFile:
     return KeyFile(
         path,
         requires_signatures=_COMMENT_LABEL in text,
-        listed_keys=tuple(" ".join(match) for match in _SIGNER_COMMENT.findall(text)),
-        identities=tuple(entry.text for entry in entries if entry.text.startswith("AGE-SECRET-KEY-")),
+        listed_keys={f"{kind} {key}": recipient for kind, key, recipient in _SIGNER_COMMENT.findall(text)},
+        identities=tuple(entry for entry in entries if entry.text.startswith("AGE-SECRET-KEY-")),
     )
 
 
@@ -85,9 +91,14 @@ def format_signer_comments(public_keys: Iterable[str]) -> str:
     return "".join(f"# {_COMMENT_LABEL} {key}\n" for key in public_keys)
 
 
-def format_operator_key(key: Ed25519SigningKey, trusted_keys: Sequence[str]) -> str:
-    """Return the content of the operator's key file. The comments come last, because ssh-keygen rejects them first."""
-    return key.private_text + format_signer_comments(trusted_keys)
+def format_operator_key(key: Ed25519SigningKey, recipients_by_key: Mapping[str, str]) -> str:
+    """Return the content of the operator's key file, which lists its own public key first.
+
+    The comments follow the key, because ssh-keygen rejects a file that starts with a comment.
+    """
+    ordered = {key.public_key: "", **recipients_by_key}
+    lines = (f"{public_key} for {recipient}" if recipient else public_key for public_key, recipient in ordered.items())
+    return key.private_text + format_signer_comments(lines)
 
 
 def add_signer_comments(file: KeyFile, public_keys: Sequence[str]) -> bool:

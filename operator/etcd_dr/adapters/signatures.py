@@ -71,6 +71,8 @@ class SshSignatures:
         self.expects_encryption = keys.expects_encryption
         self.check_cache: dict[str, CachedSignatureCheck] = {}
         self._key_path = find_signing_key(keys)
+        listed_keys = read_key_file(self._key_path).listed_keys if self._key_path is not None else {}
+        self._checking_recipients = frozenset(filter(None, listed_keys.values()))
         self._events = events
         self._read_recent_records = read_recent_records
         self._identity_files = [read_key_file(path) for path in keys.identity_files]
@@ -123,7 +125,9 @@ class SshSignatures:
         if not self.are_required:
             return SIGNATURE_NOT_CHECKED
         name = self._trusted_names.get(key) or self._local_names.get(key)
-        return SignatureCheck(SignatureStatus.SIGNED, name, key) if name is not None else None
+        if name is None:
+            return None
+        return SignatureCheck(SignatureStatus.SIGNED, name, key, checking_recipients=self._checking_recipients)
 
     def known_key(self, record: SignedRecord, *, record_path: str) -> str:
         if self.are_required:

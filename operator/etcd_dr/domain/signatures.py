@@ -105,6 +105,8 @@ class SignatureCheck:
     key: str = ""
     is_attested: bool = False
     signing: UncheckedSigning | None = None
+    checking_recipients: frozenset[str] = frozenset()
+    """The recipients whose key files list this signer. Only a machine with the operator key knows them."""
 
     @property
     def is_acceptable(self) -> bool:

@@ -28,4 +28,4 @@ class KeyChanges:
 
     def _read(self) -> tuple[str, ...]:
         """Return the signers that the key file lists. The first is the file's own key."""
-        return read_key_file(self._path).listed_keys if self._path is not None else ()
+        return tuple(read_key_file(self._path).listed_keys) if self._path is not None else ()

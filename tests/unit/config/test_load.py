@@ -188,7 +188,7 @@ def test_accepts_single_item_lists_and_mappings_keyed_by_name(name: str) -> None
 def test_tolerates_encodings_and_copy_and_paste_artifacts(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "etcd-dr.yaml").write_bytes(content)
 
-    assert load_config(tmp_path / "etcd-dr.yaml", {}) == parse(CONFIG)
+    assert load_config(tmp_path / "etcd-dr.yaml", {}).model_dump() == parse(CONFIG).model_dump()
 
 
 def assert_load_error_mentions(path: Path) -> None:

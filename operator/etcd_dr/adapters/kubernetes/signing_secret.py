@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Collection, Iterator
+import re
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -13,7 +14,7 @@ from etcd_dr.config.store_keys import DEFAULT_SIGNING_KEY_NAME
 from etcd_dr.errors import ResourceMissing, UsageError
 
 _TIMEOUT_SECONDS = 30.0
-_CHECK_CONTEXT_HINT = "Select the operator's cluster with --kubeconfig or --kube-context. Nothing was changed."
+_RECIPIENT = re.compile(r"\bage1[a-z0-9]{58,}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,23 +26,27 @@ class SigningSecret:
     def __str__(self) -> str:
         return f"the Secret {self.namespace}/{self.name} in {self.api.cluster}"
 
-    def check(self, recipients: Collection[str]) -> None:
-        """Check that an operator reads this Secret and encrypts to one of the recipients, and that it can be written.
+    def check(self) -> None:
+        """Check that the Secret can be written. Raises KubernetesError."""
+        self._write("", query={"dryRun": "All"})
 
-        With the wrong kubeconfig, the key would replace that of another cluster's operator. Raises UsageError or
-        KubernetesError.
-        """
+    def read(self) -> bytes:
+        secret = self.api.get_if_exists(f"/api/v1/namespaces/{self.namespace}/secrets/{self.name}")
+        return base64.b64decode(secret.get("data", {}).get(DEFAULT_SIGNING_KEY_NAME, ""))
+
+    def read_recipients(self) -> frozenset[str]:
+        """Return the age recipients in the operator's configuration. Raises UsageError if no operator reads the Secret."""
         pod = next(self._operator_pods(), None)
         if pod is None:
             raise UsageError(
                 f"no etcd-dr operator reads its signing key from {self}",
-                next_step=f"Upgrade the Helm release, and use the command that its `etcd-dr status` prints. "
-                f"{_CHECK_CONTEXT_HINT}",
+                next_step="Select the operator's cluster with --kubeconfig or --kube-context. Upgrade the Helm release "
+                "first, and use the command that its `etcd-dr status` prints.",
             )
-        configuration = self._read_configuration(pod)
-        if recipients and "age1" in configuration and not any(recipient in configuration for recipient in recipients):
-            raise UsageError(f"the operator that reads {self} encrypts to another key", next_step=_CHECK_CONTEXT_HINT)
-        self._write("", query={"dryRun": "All"})
+        volume = next(volume for volume in pod["volumes"] if volume["name"] == "config")
+        name = volume["projected"]["sources"][0]["configMap"]["name"]
+        config_map = self.api.get(f"/api/v1/namespaces/{self.namespace}/configmaps/{name}")
+        return frozenset(_RECIPIENT.findall("\n".join(config_map["data"].values()).lower()))
 
     def write(self, key_text: str) -> None:
         """Set the signing key. The Secret's other keys, such as the store's credentials, are preserved."""
@@ -62,9 +67,3 @@ class SigningSecret:
             pod = deployment["spec"]["template"]["spec"]
             if any(variable in container.get("env", ()) for container in pod["containers"]):
                 yield pod
-
-    def _read_configuration(self, pod: dict[str, Any]) -> str:
-        volume = next(volume for volume in pod["volumes"] if volume["name"] == "config")
-        name = volume["projected"]["sources"][0]["configMap"]["name"]
-        config_map = self.api.get(f"/api/v1/namespaces/{self.namespace}/configmaps/{name}")
-        return "\n".join(config_map.get("data", {}).values()).lower()

@@ -85,6 +85,9 @@ class SourceResolver(DatabaseResolver):
 
 
 def parse_selection(options: ObjectSelectionOptions) -> ObjectSelector:
+    for flag, words in (("--namespace", options.namespace), ("--kind", options.kind), ("--selector", options.selector)):
+        if words and not _split_commas(words):  # Without the option, the command would select all objects.
+            raise UsageError("the value is empty", subject=flag, next_step="Specify a value, or remove the option.")
     try:
         names = parse_names(_qualify_names(options.names))
     except ValueError as error:

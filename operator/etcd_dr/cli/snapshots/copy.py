@@ -17,6 +17,7 @@ from etcd_dr.cli.parameters import PATH_TEXT, dry_run_option
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.snapshots.copying import copy_document, describe_copied, describe_errors
 from etcd_dr.cli.snapshots.selection import resolve_snapshot
+from etcd_dr.cli.snapshots.store_move import record_move_after_copy
 from etcd_dr.cli.snapshots.stores import find_cluster_destination, is_same_store, open_stores, store_label
 from etcd_dr.config.chart_credentials import missing_credentials_error
 from etcd_dr.config.stores.argument import resolve_store
@@ -90,6 +91,8 @@ def copy(invocation: Invocation, *, snapshots: tuple[str, ...], to: str, dry_run
             _raise_if_nothing_to_report(sync, sources)
             if sync.error is None and archive.cache.has_changed_snapshots:
                 update_index(archive)
+            if sync.error is None and only is None and not dry_run:
+                record_move_after_copy(invocation, access, sources, section, archive)
         seconds = context.clock.monotonic() - started
 
     document = SnapshotCopyDocument(

@@ -207,10 +207,11 @@ def _with_operator_key(file: Path, private: str, operator_key: Path) -> dict[Pat
     """Return the identity file with its signer comment, and the operator's key file."""
     if file == operator_key:
         raise UsageError("the two keys need separate files", subject=f"--operator-key {operator_key}")
-    key = derive_signing_key(find_identity_entries(private)[0].text)
+    [identity] = find_identity_entries(private)
+    key = derive_signing_key(identity.text)
     return {
         file: (format_signer_comments([key.public_key]) + private, 0o600),
-        operator_key: (format_operator_key(key, [key.public_key]), 0o600),
+        operator_key: (format_operator_key(key, {key.public_key: identity.recipient}), 0o600),
     }
 
 

@@ -43,6 +43,7 @@ from etcd_dr.documents.snapshots import (
 )
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.clock_skew import format_table_age
+from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.layout import FORMAT_VERSION
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.cautions import CautionKind
@@ -152,6 +153,7 @@ def list_snapshots(invocation: Invocation, *, limit: int | None) -> None:
 
         if foreign_backups:
             yield hint_block(invocation.hints.without_store().complete(foreign_backups), label="")
+        yield from _move_page(catalog)
         yield from _hidden_page(invocation, catalog)
         yield from _explain_cautions(listed, catalog)
         yield from _coverage_page(invocation, log, catalog, now=now)
@@ -190,6 +192,11 @@ def list_snapshots(invocation: Invocation, *, limit: int | None) -> None:
         return LongDocument(listing, "snapshots", snapshots)
 
     invocation.print_result(document, page())
+
+
+def _move_page(catalog: Catalog) -> Page:
+    if catalog.move is not None:
+        yield f"warning: {catalog.move.description}", STATUS_STYLES[Severity.WARNING]
 
 
 def _snapshot_table(snapshots: Sequence[Snapshot], catalog: Catalog, *, with_signers: bool, now: datetime) -> Table:

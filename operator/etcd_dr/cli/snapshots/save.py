@@ -266,6 +266,10 @@ def _save_snapshot(
     )
     ports = ConfiguredToolset(target, context, access.archive)
     outcome = take_snapshot(request, dependencies=ports)
+    if (config := invocation.config()) is not None and len(config.stores) > 1:
+        from etcd_dr.cli.snapshots.store_move import record_move_after_save  # Loads the copy workflows.
+
+        record_move_after_save(invocation, access, outcome.snapshot)
     url, location = destination.finish(outcome.snapshot)
 
     source = outcome.source.observed
@@ -467,5 +471,6 @@ def parse_labels(arguments: Sequence[str]) -> dict[str, str]:
                 subject=f"--label {argument}",
                 next_step="Specify a label such as --label change=4711.",
             )
-        labels[key] = value
+        if labels.setdefault(key, value) != value:
+            raise UsageError("the label has two values", subject=f"--label {key}", next_step="Specify each label once.")
     return labels

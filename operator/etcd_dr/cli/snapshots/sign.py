@@ -23,8 +23,9 @@ from etcd_dr.cli.snapshots.copying import (
     warn_of_incomplete_copies,
 )
 from etcd_dr.cli.snapshots.formatting import signer_cell
+from etcd_dr.cli.snapshots.operator_key import OperatorKeyOptions
 from etcd_dr.cli.snapshots.selection import resolve_snapshot
-from etcd_dr.cli.snapshots.start_signing import OperatorKeyOptions, SigningStart
+from etcd_dr.cli.snapshots.start_signing import SigningStart
 from etcd_dr.cli.snapshots.stores import suggest_other_stores, warn_of_failure
 from etcd_dr.cli.snapshots.verify_output import skipped_verification_documents
 from etcd_dr.cli.stop_hints import PARTIAL_CHANGES_HINT
@@ -49,6 +50,7 @@ from etcd_dr.workflows.snapshots.sign import (
     attest_snapshot,
     check_for_signing,
     check_signer,
+    find_lost,
     find_removed,
     find_unsigned,
 )
@@ -141,9 +143,9 @@ def sign(
         now = access.context.clock.now()
         by = whoami()
         with suggest_other_stores(access.archive, [store.name for store in access.target.copies]):
-            snapshots, signed_before, removed = _select_snapshots(invocation, access, snapshot_ids or (), by=by)
-        if start is not None:
-            start.prepare(read_catalog(access.archive))
+            snapshots, signed_before, removed = _select_snapshots(
+                invocation, access, snapshot_ids or (), by=by, accepts_lost=start is not None
+            )
         examined: list[SigningCandidate] = []
         for snapshot in snapshots:
             examined.append(check_for_signing(snapshot, dependencies=ports, reads_data=start is None))
@@ -242,7 +244,7 @@ def _confirmation_text(intact: int, removed: int, start: SigningStart | None) ->
 
 
 def _select_snapshots(
-    invocation: Invocation, access: ClusterAccess, ids: Sequence[str], *, by: str
+    invocation: Invocation, access: ClusterAccess, ids: Sequence[str], *, by: str, accepts_lost: bool
 ) -> tuple[Sequence[Snapshot], Sequence[Snapshot], Sequence[RemovedSnapshot]]:
     """Select the snapshots to sign.
 
@@ -251,7 +253,8 @@ def _select_snapshots(
     archive = access.archive
     catalog = read_catalog(archive)
     if not ids:
-        return find_unsigned(archive, catalog), (), find_removed(archive, catalog, by=by)
+        removed = find_lost(archive, catalog, by=by) if accepts_lost else find_removed(archive, catalog, by=by)
+        return find_unsigned(archive, catalog), (), removed
 
     selected: dict[SnapshotId, Snapshot] = {}
     for text in ids:

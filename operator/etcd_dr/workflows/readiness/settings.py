@@ -126,6 +126,7 @@ class ClusterStoreState:
             external_backups=self.ledger,
             changes=self.changes,
             can_enable_change_log=can_enable_recording(self.target),
+            signing_advice=signing_advice(self.target),
         )
 
 

@@ -62,6 +62,7 @@ from etcd_dr.workflows.snapshots.folders import (
 from etcd_dr.workflows.snapshots.hidden import with_hidden_snapshots
 from etcd_dr.workflows.snapshots.index import extend_index, find_index_entries
 from etcd_dr.workflows.snapshots.recoveries import read_recorded_recoveries
+from etcd_dr.workflows.snapshots.store_move import read_store_move
 
 _THIS_PROCESS = "an earlier listing of the store"
 
@@ -155,6 +156,7 @@ def read_catalog(
         if all_snapshots and newest is None
         else (),
         is_temporary=archive.is_temporary,
+        move_record=read_store_move(archive) if all_snapshots else None,
     ).of_clone(None)
     catalog = _of_running_cluster(archive, catalog)
     if checks_access:

@@ -85,6 +85,12 @@ def find_removed(archive: Archive, catalog: Catalog, *, by: str) -> tuple[Remove
     return tuple(removal for removal in removals if removal is not None)
 
 
+def find_lost(archive: Archive, catalog: Catalog, *, by: str) -> tuple[RemovedSnapshot, ...]:
+    """Return removal records for the missing snapshots, which an operator without its key may have pruned."""
+    removals = (_unsigned_removal(archive, snapshot_id, by=by) for snapshot_id in sorted(catalog.lost_ids))
+    return tuple(removal for removal in removals if removal is not None)
+
+
 def _unsigned_removal(archive: Archive, name: str, *, by: str) -> RemovedSnapshot | None:
     """Return the removal record to sign for the deleted snapshot `name`.
 
@@ -105,9 +111,7 @@ def _unsigned_removal(archive: Archive, name: str, *, by: str) -> RemovedSnapsho
         raise
     except (StoreError, ManifestInvalid):
         pass  # the record is missing or unusable
-    return build_minimal_removal_record(
-        archive, snapshot_id, by=by, reason="deleted before trusted signers were configured"
-    )
+    return build_minimal_removal_record(archive, snapshot_id, by=by, reason="deleted before signatures were required")
 
 
 def check_for_signing(

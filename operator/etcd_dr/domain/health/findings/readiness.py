@@ -11,6 +11,7 @@ until they are tested.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 from datetime import timedelta
@@ -28,7 +29,7 @@ from etcd_dr.domain.readiness.ownership import MISMATCH_HINT
 from etcd_dr.domain.readiness.redundancy import SnapshotPresence, evaluate_redundancy
 from etcd_dr.domain.retention.policy import forecast_retention
 from etcd_dr.domain.signatures import SignatureStatus
-from etcd_dr.domain.snapshots.clones import CLONE_HINT, describe_clone
+from etcd_dr.domain.snapshots.clones import CLONE_HINT, RIVAL_HINT, describe_clone, describe_rivals
 from etcd_dr.domain.snapshots.deletion_advice import restore_hint
 from etcd_dr.domain.snapshots.evaluation import evaluate_drills, evaluate_newest, with_external_hint
 from etcd_dr.domain.snapshots.keys import needed_keys, unavailable_next_recipients
@@ -46,6 +47,7 @@ _COMPARE_HINT = hint(
     "Take a new snapshot, which is compared with the members that respond:", ShellCommand("etcd-dr snapshot save")
 )
 _MASS_DELETION_PERCENT = 50.0
+_NATIVE_RECIPIENT = re.compile(r"age1[a-z0-9]{58}")
 _MAX_DRY_RUN_AGE = timedelta(days=90)
 _MAX_AGE_OF_UNKNOWN_SCHEDULE = timedelta(hours=36)
 
@@ -704,18 +706,33 @@ def regressions(facts: ReadinessFacts) -> Iterator[Finding]:
         "cluster.cloned",
         "warning, info",
         "The newest snapshot has the cluster's data, but is from other machines. The severity is `info` if the original "
-        "cluster is known to be running.",
+        "cluster is known to be running. It is also reported if machines that a recovery has replaced are still backed up.",
         "Give the clone its own cluster name or store, or confirm that the cluster has moved. See `etcd-dr docs histories`.",
     )
 )
 def cloned(facts: ReadinessFacts) -> Iterator[RuleMatch]:
     catalog = facts.catalog
     head = catalog.timeline.head if catalog.clone is not None else next(iter(catalog.possible_moves), None)
-    if head is not None:
+    if catalog.rivals:
+        yield RuleMatch(describe_rivals(catalog.rivals), RIVAL_HINT, severity=Severity.WARNING)
+    elif head is not None:
         is_original = catalog.is_located and catalog.clone is None
         yield RuleMatch(
             describe_clone(head.tip), CLONE_HINT, severity=Severity.INFO if is_original else Severity.WARNING
         )
+
+
+@rule.readiness(
+    FindingCode(
+        "store.moved",
+        "warning",
+        "The cluster's backups have moved to another store, and this store has received no snapshot since.",
+        "Use the new store in your configuration, your notes and your break-glass kit.",
+    )
+)
+def moved_store(facts: ReadinessFacts) -> Iterator[RuleMatch]:
+    if (move := facts.catalog.move) is not None:
+        yield RuleMatch(move.description, move.suggest("etcd-dr status") if move.is_trusted else "")
 
 
 @rule.readiness(
@@ -785,14 +802,25 @@ def verification_level(facts: ReadinessFacts, source: Snapshot) -> Iterator[Rule
     FindingCode(
         "signature.off",
         "info",
-        "The snapshots are not signed, so anyone with write access to the store can forge one.",
+        "The snapshots are not signed, or one of the keys does not check signatures. Anyone with write access to the "
+        "store can then forge a snapshot.",
         "Run the command that the operator's `etcd-dr status` prints. See `etcd-dr docs sign-snapshots`.",
     ),
 )
 def no_trusted_signer(facts: ReadinessFacts) -> Iterator[RuleMatch]:
-    if facts.source is None or facts.source.signature.status is not SignatureStatus.NOT_CHECKED:
+    if (source := facts.source) is None:
         return
-    if facts.catalog.has_unchecked_signatures:
+    if source.signature.status is not SignatureStatus.NOT_CHECKED:
+        checking = source.signature.checking_recipients
+        others = [key for key in source.summary.recipients if _NATIVE_RECIPIENT.fullmatch(key) and key not in checking]
+        if checking and others:
+            yield RuleMatch(
+                f"the key file of {others[0]} does not check signatures, so a recovery with that key would restore a "
+                "forged snapshot",
+                facts.settings.signing_advice,
+                code="signature.off",
+            )
+    elif facts.catalog.has_unchecked_signatures:
         yield RuleMatch(
             "the snapshots are signed, but this command does not check the signatures",
             "Specify your key with --identity FILE. For a separate signing key, add its public key to trust.signers, "

@@ -1,0 +1,266 @@
+"""One key file protects a store in both directions, and an installation that does not sign keeps working."""
+
+import base64
+import shlex
+import shutil
+
+import pytest
+import yaml
+
+from etcd_dr.hints import hint_commands
+from real.local_nodes import LocalNodes
+from real.operator_process import OperatorUnderTest, operator_settings
+from real.peers.local_cluster import to_base64
+
+pytestmark = pytest.mark.suite("integration")
+
+
+class Site:
+    """A cluster and its store. `operator` commands have the operator's files, and other commands only the recipient."""
+
+    def __init__(self, cluster, directory, *, signs):
+        self.cluster = cluster
+        self.directory = directory
+        self.nodes = LocalNodes(cluster, directory)
+        self.key = directory / "etcd-dr.key"
+        self.operator_config = directory / "operator" / "etcd-dr.yaml"
+        self.operator_key = self.operator_config.with_name("signing.key")
+        self.operator_config.parent.mkdir()
+        flags = ("--operator-key", self.operator_key) if signs else ()
+        self.recipient = self.run("config", "keygen", "--to", self.key, *flags).out.strip()
+        self.encrypt_to(self.recipient)
+
+    def encrypt_to(self, *recipients):
+        self.nodes.document["encryption"] = {"recipients": list(recipients)}
+        self.nodes.write()
+        self.operator_config.write_text(yaml.safe_dump(self.nodes.document))
+
+    def run(self, *arguments, status=0):
+        result = self.nodes.cli(*arguments)
+        assert status is None or result.status == status, result.out + result.err
+        return result
+
+    def operator(self, *arguments, status=0):
+        return self.run(*arguments, "--config", self.operator_config, status=status)
+
+    def write(self, value):
+        with self.cluster.gateway() as gateway:
+            return gateway.put_with_retries(b"/admin", value.encode())
+
+    def save(self, value, *flags, by_operator=True):
+        self.write(value)
+        run = self.operator if by_operator else self.run
+        return run("snapshot", "save", *flags, "-o", "json").document["snapshot"]["id"]
+
+    def restore(self, *arguments):
+        """Lose the disk, restore with the key, and return the restored value."""
+        self.nodes.wipe(self.cluster.members[0].name)
+        self.run("restore", *arguments, "--identity", self.key, "--yes")
+        return self.read()
+
+    def read(self):
+        with self.cluster.gateway() as gateway:
+            response = gateway.call_with_retries("/v3/kv/range", {"key": to_base64(b"/admin")})
+        return base64.b64decode(response["kvs"][0]["value"]).decode()
+
+    def findings(self, run):
+        document = run("status", "readiness", "-o", "json", status=None).document
+        return {reason["code"]: reason["next_step"] for reason in document["reasons"] if "signature" in reason["code"]}
+
+    def start_signing(self):
+        [command] = hint_commands(self.findings(self.operator)["signature.off"])
+        self.run(*shlex.split(command.replace("/PATH/TO/etcd-dr.key", str(self.key)))[1:], "--yes")
+
+    def trusted_ids(self, *flags):
+        document = self.run("snapshot", "list", "--identity", self.key, *flags, "-o", "json", status=None).document
+        return {snapshot["id"] for snapshot in document["snapshots"]}
+
+
+@pytest.fixture
+def signed(fresh_cluster, tmp_path):
+    return Site(fresh_cluster(size=1), tmp_path, signs=True)
+
+
+@pytest.fixture
+def unsigned(fresh_cluster, tmp_path):
+    return Site(fresh_cluster(size=1), tmp_path, signs=False)
+
+
+def test_identity_rejects_forged_snapshots_and_signs_the_recovery_for_the_operator(signed):
+    signed.save("owner")
+    forged = signed.save("stranger", by_operator=False)
+    signed.run("config", "keygen", "--to", signed.directory / "other.key", "--operator-key", signed.directory / "other")
+    other = signed.save("stranger", "--signing-key", signed.directory / "other", by_operator=False)
+
+    assert signed.restore() == "owner"
+
+    listed = signed.operator("snapshot", "list", "-o", "json", status=None).document
+    assert {snapshot["id"] for snapshot in listed["unsigned"]} == {forged, other}
+    assert len(listed["snapshots"]) == 2
+    assert "AGE-SECRET-KEY" not in signed.operator_key.read_text()
+
+
+def test_deleting_the_signed_snapshots_does_not_disable_the_check(signed):
+    signed.save("owner")
+    shutil.rmtree(signed.directory / "store" / "v1")
+    signed.save("stranger", by_operator=False)
+    signed.nodes.wipe(signed.cluster.members[0].name)
+
+    result = signed.run("restore", "--identity", signed.key, "--yes", status=None)
+
+    assert result.status != 0
+    assert "trusted signature" in result.err
+
+
+def test_bare_identity_checks_signatures_if_it_has_signed_the_store(signed):
+    genuine = signed.save("owner")
+    signed.save("stranger", by_operator=False)
+    (signed.directory / "store" / "v1" / "prod" / "newest.json").unlink()
+    signed.key.write_text(signed.key.read_text().splitlines()[-1])
+
+    assert signed.trusted_ids() == {genuine}
+
+
+def test_identity_from_the_prompt_checks_signatures(signed):
+    signed.save("owner")
+    signed.save("stranger", by_operator=False)
+    signed.nodes.wipe(signed.cluster.members[0].name)
+
+    terminal = signed.nodes.spawn("restore")
+    terminal.expect("Enter the path to the age identity file")
+    terminal.sendline(str(signed.key))
+    terminal.sendline(terminal.confirmation())
+
+    assert terminal.status_after("report") == 0
+    assert signed.read() == "owner"
+
+
+def test_operator_that_has_lost_its_key_reports_it_with_a_command_that_fixes_it(signed):
+    signed.save("signed")
+    signed.operator_key.unlink()
+    signed.write("unsigned")
+    saved = signed.operator("snapshot", "save")
+
+    assert "no trusted signature" in saved.out + saved.err
+    assert "--operator-key" in signed.findings(signed.operator)["signature.missing"]
+    signed.start_signing()
+    assert signed.findings(signed.operator) == {}
+    assert signed.restore() == "unsigned"
+
+
+def test_recovery_does_not_make_an_unsigned_operator_untrusted(unsigned):
+    unsigned.save("first")
+    assert unsigned.restore() == "first"
+    unsigned.save("second")
+
+    assert unsigned.restore() == "second"
+    assert "etcd-dr snapshot sign --" in unsigned.operator("status", "--verbose", status=None).out
+
+
+def test_first_snapshot_with_an_identity_starts_a_signed_store(unsigned):
+    genuine = unsigned.save("owner", "--identity", unsigned.key, by_operator=False)
+    unsigned.save("stranger", by_operator=False)
+
+    assert unsigned.trusted_ids() == {genuine}
+
+
+def test_unencrypted_snapshot_does_not_displace_encrypted_ones(unsigned):
+    genuine = unsigned.save("owner")
+    unsigned.save("stranger", "--no-encryption", by_operator=False)
+    unsigned.nodes.wipe(unsigned.cluster.members[0].name)
+
+    for flags in ((), ("--identity", unsigned.key)):
+        result = unsigned.run("restore", *flags, "--yes", status=None)
+        assert result.status != 0
+        assert genuine in result.err
+    assert "signature.missing" in unsigned.findings(unsigned.operator)
+    assert len(unsigned.trusted_ids("--no-encryption")) == 2
+    assert unsigned.restore(genuine) == "owner"
+
+
+def test_start_of_signing_keeps_past_snapshots_and_recoveries(unsigned):
+    before = unsigned.save("before")
+    unsigned.restore()
+    shutil.rmtree(unsigned.directory / "state")
+
+    unsigned.start_signing()
+    unsigned.save("after")
+    unsigned.save("stranger", by_operator=False)
+
+    assert unsigned.findings(unsigned.operator).keys() == {"signature.missing"}
+    assert "unfinished" not in unsigned.operator("status", status=None).out
+    assert unsigned.restore() == "after"
+    assert unsigned.restore(before) == "before"
+
+
+def test_start_of_signing_rejects_another_key_and_changes_nothing(unsigned):
+    unsigned.save("owner")
+    other = unsigned.directory / "other.key"
+    unsigned.run("config", "keygen", "--to", other)
+    before = other.read_text()
+
+    arguments = ("snapshot", "sign", "--all", "--yes", "--operator-key")
+    unsigned.run(*arguments, unsigned.operator_key, "--identity", other, status=64)
+    unsigned.run(*arguments, other, "--identity", unsigned.key, status=64)
+
+    assert other.read_text() == before
+    assert not unsigned.operator_key.exists()
+    assert not list(unsigned.directory.glob("store/**/vouched.json"))
+
+
+def test_key_rotation_moves_the_signatures_to_the_new_key(signed):
+    old = signed.save("old")
+    leaked = shutil.copy(signed.operator_key, signed.directory / "leaked")
+    signed.key = signed.directory / "new.key"
+    recipient = signed.run("config", "keygen", "--to", signed.key).out.strip()
+    signed.encrypt_to(recipient)
+    new = signed.save("new")
+
+    signed.start_signing()
+    newest = signed.save("newest")
+    assert signed.findings(signed.operator) == {}
+    signed.save("stranger", "--signing-key", leaked, by_operator=False)
+
+    assert signed.trusted_ids() == {old, new, newest}
+
+
+def test_second_person_adds_a_key_without_the_first(signed):
+    first_key = signed.key
+    signed.key = signed.directory / "second.key"
+    signed.encrypt_to(signed.recipient, signed.run("config", "keygen", "--to", signed.key).out.strip())
+    earlier = signed.save("earlier")
+
+    signed.start_signing()
+    later = signed.save("later")
+    assert signed.findings(signed.operator) == {}
+    signed.save("stranger", by_operator=False)
+
+    assert signed.trusted_ids() == {earlier, later}
+    signed.key = first_key
+    assert signed.trusted_ids() == {earlier, later}
+
+
+def test_running_operator_starts_to_sign_and_keeps_its_change_log(unsigned):
+    settings = operator_settings(unsigned.cluster, unsigned.directory, change_log={"enabled": True, "interval": "1s"})
+    settings["encryption"] = {"recipients": [unsigned.recipient]}
+
+    def is_recorded(revision):
+        listed = unsigned.run("snapshot", "list", "--identity", unsigned.key, "-o", "json").document
+        return any(span["last_revision"] == revision for span in (listed["changes"] or {}).get("covered", ()))
+
+    def wait_until_recorded(revision):
+        operator.wait_for(lambda: is_recorded(revision), f"revision {revision} in the change log", every=0.5)
+
+    with OperatorUnderTest(unsigned.operator_config.parent, settings) as operator:
+        operator.wait_for_event("snapshot.committed")
+        before = unsigned.write("before")
+        wait_until_recorded(before)
+        unsigned.start_signing()
+        meanwhile = unsigned.write("meanwhile")
+        operator.wait_for_event("signing_key.in_use")
+        wait_until_recorded(unsigned.write("after"))
+
+        assert unsigned.findings(unsigned.operator) == {}
+        assert operator.stop() == 0
+    assert unsigned.restore("--revision", meanwhile) == "meanwhile"
+    assert unsigned.restore("--revision", before) == "before"
