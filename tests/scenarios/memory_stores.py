@@ -76,6 +76,13 @@ class MemoryStore:
             request, dependencies=replace(self._tools(), control_plane_files=control_plane_files)
         ).snapshot
 
+    def save_after(self, *, days: float) -> None:
+        """Let time pass that counts toward expiry. Two equal intervals establish the schedule, and the third counts."""
+        for _ in range(3):
+            self.env.clock.advance(days * 86400)
+            self.save()
+        self.save()
+
     def verify(self, snapshot: Snapshot) -> VerifyOutcome:
         self.env.clock.advance(60)
         return verify_snapshot(snapshot, up_to=VerificationLevel.INTACT, dependencies=self._tools())

@@ -503,9 +503,7 @@ def test_expired_segments_are_not_copied_again(main: MemoryStore, offsite: Memor
     main.record(main.save(), since_seconds=0, until_seconds=10)
     offsite.copy_from(main)
     assert offsite.copy_changes_from(main, changes).segments == 1
-    main.env.clock.advance(3 * 86400)
-    main.save()
-    main.save()
+    main.save_after(days=3)
     offsite.copy_from(main)
     offsite.prune(changes, keep_last=1)
 
@@ -513,6 +511,17 @@ def test_expired_segments_are_not_copied_again(main: MemoryStore, offsite: Memor
 
     assert len(main.segments) == 1
     assert offsite.segments == []
+
+
+def test_copy_without_change_log_settings_receives_the_base_of_the_log(main: MemoryStore, offsite: MemoryStore) -> None:
+    base = main.save()
+    main.record(base, since_seconds=0, until_seconds=10)
+    main.save()
+    newest = main.save()
+
+    offsite.copy_from(main, policy=RetentionPolicy(keep_last=1))
+
+    assert offsite.ids == [base.id, newest.id]
 
 
 def test_corrupted_segment_is_repaired(main: MemoryStore, offsite: MemoryStore) -> None:

@@ -220,18 +220,27 @@ def test_verify_fails_the_log_but_not_the_snapshot_if_their_hashes_differ(record
     assert "HashKV" in verified["changes"]["detail"]
 
 
-def test_delete_and_prune_warn_about_the_lost_recovery_window(recorded: RecordedCluster) -> None:
-    """Without the operator's configuration, `prune` cannot know how long the change log must be kept."""
+def test_cleanup_scripts_without_a_configuration_keep_the_base_of_the_log(recorded: RecordedCluster) -> None:
+    recorded.env.set_database(recorded.env.database)
+    recorded.env.take_snapshot()
+
+    pruned = recorded.run("snapshot", "prune", "--keep-last", "1", "--yes", "-o", "json")
+    deleted = recorded.run("snapshot", "delete", recorded.base.id, "--yes")
+
+    assert [reason["code"] for reason in pruned.document["decisions"][-1]["reasons"]] == ["keep.changes"]
+    assert "the change log depends on this snapshot" in deleted.err
+    assert recorded.base.id in recorded.env.stored_snapshot_ids
+
+
+def test_delete_lists_the_lost_recovery_window(recorded: RecordedCluster) -> None:
     recorded.env.set_database(recorded.env.database)
     newer = recorded.env.take_snapshot().snapshot
 
     deleted = recorded.run("snapshot", "delete", recorded.base.id, "--dry-run", "-o", "json")
-    pruned = recorded.run("snapshot", "prune", "--keep-last", "1", "--dry-run")
     other = recorded.run("snapshot", "delete", newer.id, "--force", "--dry-run", "-o", "json")
 
     assert deleted.document["moments_lost"] == [
         {"since": timestamp_after_snapshot(recorded, 0), "until": timestamp_after_snapshot(recorded, 20)}
     ]
     assert "point-in-time recovery will no longer be possible" in deleted.err
-    assert "specify the operator's configuration" in pruned.err
     assert other.document["moments_lost"] == []

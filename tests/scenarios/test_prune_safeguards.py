@@ -56,7 +56,7 @@ def test_rejects_a_catalog_that_combines_several_stores(env: FakeEnvironment) ->
 def test_full_store_loses_as_few_snapshots_as_possible(
     env: FakeEnvironment, policy: RetentionPolicy, removed: list[Snapshot]
 ) -> None:
-    outcome = apply_retention(env.archive, env.catalog, policy=policy, is_full=True)
+    outcome = apply_retention(env.archive, env.catalog, policy=policy, is_full=True, waited=timedelta(days=10))
 
     assert [decision.id for decision in outcome.removed] == [target.id for target in removed]
 

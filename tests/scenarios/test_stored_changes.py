@@ -135,13 +135,24 @@ def test_keeps_the_log_and_its_base_snapshots_for_the_configured_time() -> None:
     assert "changes.pruned" in log.env.events.names
 
 
-def test_log_expires_and_retains_no_snapshots_after_recording_is_disabled() -> None:
+def test_configuration_without_recording_does_not_shorten_the_log() -> None:
+    log = StoredLog(days=10)
+
+    log.prune(changes=ChangeLogSection(), keep_last=1)
+
+    assert log.env.catalog.snapshots[0].taken_at == NOON - 10 * DAY
+    assert log.list_segments() == log.genuine_segments
+
+
+def test_log_expires_with_its_snapshots_after_recording_has_ended() -> None:
     log = StoredLog()
+    log.env.clock.advance(4 * DAY.total_seconds())
+    newest = log.env.add_stored_snapshot(snapshot(NOON + 4 * DAY))
 
-    log.prune(changes=ChangeLogSection(retention=3 * DAY), keep_last=1)
+    log.env.apply_retention(RetentionPolicy(keep_last=1), changes=ChangeLogSection(retention=3 * DAY))
 
-    assert [kept.taken_at for kept in log.env.catalog.snapshots] == [NOON]
-    assert log.list_segments()[0].name.until > NOON - DAY
+    assert log.env.stored_snapshot_ids == [newest.id]
+    assert log.list_segments() == []
 
 
 def test_prune_skips_a_locked_segment_and_reports_a_denied_deletion() -> None:

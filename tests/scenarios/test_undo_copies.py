@@ -47,13 +47,6 @@ def run_ids(store: MemoryStore) -> list[str]:
     return sorted(list_undo_folders(store.archive))
 
 
-def save_after(store: MemoryStore, *, days: float) -> None:
-    """Save two snapshots, because one does not show that the time has passed."""
-    store.env.clock.advance(days * DAY_SECONDS)
-    store.save()
-    store.save()
-
-
 @pytest.mark.usefixtures("run_id")
 def test_dry_run_counts_the_records_and_copies_nothing(main: MemoryStore, offsite: MemoryStore) -> None:
     assert copy(main, offsite, dry_run=True).outcome.records == 2
@@ -109,12 +102,12 @@ def test_untrusted_record_does_not_enter_the_main_store(main: MemoryStore, offsi
     [
         pytest.param(8, 1, False, id="expired"),
         pytest.param(6, 1, True, id="younger than a week"),
-        pytest.param(8, 3, True, id="no later snapshot was deleted"),
+        pytest.param(8, 5, True, id="no later snapshot was deleted"),
         pytest.param(800, 0, True, id="no policy"),
     ],
 )
 def test_record_follows_the_snapshots(main: MemoryStore, run_id: str, days: int, keep_last: int, is_kept: bool) -> None:
-    save_after(main, days=days)
+    main.save_after(days=days)
     main.env.clock.advance(100 * DAY_SECONDS)  # The current time must not matter.
 
     main.prune(keep_last=keep_last)
@@ -129,9 +122,9 @@ def prune_while_the_newest_snapshot_is_lost(store: MemoryStore) -> None:
 
 
 def test_lost_newest_snapshot_keeps_the_record_even_if_no_snapshot_has_expired(main: MemoryStore, run_id: str) -> None:
-    save_after(main, days=6)
+    main.save_after(days=6)
     main.prune(keep_last=1)
-    save_after(main, days=2)
+    main.save_after(days=2)
 
     with pytest.raises(SnapshotDamaged):
         prune_while_the_newest_snapshot_is_lost(main)
@@ -147,7 +140,7 @@ def test_lost_newest_snapshot_is_no_error_if_nothing_has_expired(main: MemorySto
 
 def test_pinned_earlier_snapshot_keeps_the_record(main: MemoryStore, run_id: str) -> None:
     main.pin(main.catalog.snapshots[0])
-    save_after(main, days=8)
+    main.save_after(days=8)
 
     main.prune(keep_last=1)
 
@@ -157,7 +150,7 @@ def test_pinned_earlier_snapshot_keeps_the_record(main: MemoryStore, run_id: str
 def test_pruned_record_is_not_copied_back_without_a_policy(
     main: MemoryStore, offsite: MemoryStore, run_id: str
 ) -> None:
-    save_after(main, days=8)
+    main.save_after(days=8)
     copy(main, offsite)
     main.prune(keep_last=1)
 
@@ -173,7 +166,7 @@ def test_job_is_kept_until_its_last_run_expires(main: MemoryStore, run_id: str, 
     resumed_id = save_undo_run(main.env, main.archive, resumes=run_id)
     if not is_readable:
         main.objects.truncate(main.layout.undo_record(resumed_id), size_bytes=5)
-    save_after(main, days=6.75)
+    main.save_after(days=6.75)
 
     main.prune(keep_last=1)
 
@@ -183,7 +176,7 @@ def test_job_is_kept_until_its_last_run_expires(main: MemoryStore, run_id: str, 
 def test_locked_run_keeps_the_entire_job(main: MemoryStore, run_id: str) -> None:
     resumed_id = save_undo_run(main.env, main.archive, resumes=run_id)
     main.save()
-    save_after(main, days=8)
+    main.save_after(days=8)
     main.objects.lock(main.layout.undo_outcome(resumed_id), until=main.env.clock.now() + timedelta(days=1))
 
     main.prune(keep_last=1)
@@ -196,7 +189,7 @@ def test_locked_run_keeps_the_entire_job(main: MemoryStore, run_id: str) -> None
 
 
 def test_run_under_a_legal_hold_stays_complete(main: MemoryStore, run_id: str) -> None:
-    save_after(main, days=8)
+    main.save_after(days=8)
     main.objects.lock(main.layout.undo_data(run_id), legal_hold=True)
 
     main.prune(keep_last=1)
@@ -207,7 +200,7 @@ def test_run_under_a_legal_hold_stays_complete(main: MemoryStore, run_id: str) -
 def test_remains_of_an_interrupted_run_are_deleted(main: MemoryStore, run_id: str) -> None:
     main.objects.lose(main.layout.undo_record(run_id))
     main.objects.add_unfinished_upload(main.layout.undo_data(run_id), started_at=main.env.clock.now())
-    save_after(main, days=8)
+    main.save_after(days=8)
 
     main.prune(keep_last=1)
     sweep_uploads(main.archive, grace=timedelta(days=1))

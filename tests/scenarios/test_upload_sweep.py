@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import timedelta
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,6 +15,7 @@ from etcd_dr.ports.object_store import StoreEntry, UnfinishedUpload
 from etcd_dr.workflows.snapshots import sweep
 from etcd_dr.workflows.snapshots.sweep import SweepOutcome, sweep_uploads
 from fakes.catalog import snapshot
+from fakes.object_store import FakeObjectStore
 
 GRACE = timedelta(days=1)
 FIRST_ID = snapshot("2026-08-01").id
@@ -23,6 +25,7 @@ SECOND_ID = snapshot("2026-08-02").id
 def add_stale_data(env: FakeEnvironment, *snapshot_ids: SnapshotId) -> None:
     for snapshot_id in snapshot_ids:
         env.store.add_object(env.layout.data(snapshot_id), b"x", modified_at=env.clock.now() - 2 * GRACE)
+    env.store.add_object(env.layout.manifest(snapshot("2026-08-20").id), b"shows the store's time")
 
 
 def assert_kept_only_the_first(env: FakeEnvironment, outcome: SweepOutcome) -> None:
@@ -44,6 +47,23 @@ def test_upload_without_a_start_time_is_as_old_as_its_snapshot(
 
     assert [leftover.name for leftover in outcome.removed] == [str(FIRST_ID)]
     assert [leftover.name for leftover in outcome.retained] == [str(recent_id)]
+
+
+@pytest.mark.parametrize("can_write", [True, False])
+def test_fast_clock_does_not_sweep_uploads_in_progress(env: FakeEnvironment, can_write: bool) -> None:
+    store_now = env.clock.now()
+    env.store = FakeObjectStore(now=lambda: store_now)
+    env.store.add_object(env.layout.data(FIRST_ID), b"x", modified_at=store_now)
+    env.store.add_unfinished_upload(env.layout.data(SECOND_ID), started_at=store_now)
+    env.clock.advance(400 * 86400)
+    if not can_write:
+        env.store.put = Mock(side_effect=StoreDenied("access denied"))
+
+    outcome = sweep_uploads(env.archive, grace=GRACE)
+
+    assert outcome.removed == ()
+    assert len(outcome.retained) == 2
+    assert list(env.store.keys) == [env.layout.data(FIRST_ID)]
 
 
 def test_reports_a_denied_deletion_and_continues(env: FakeEnvironment) -> None:

@@ -57,6 +57,7 @@ class StorePruner:
         """Whether the last attempt to prune was postponed."""
         self._next_cleanup_at = -inf
         self._next_early_retention_at = -inf
+        self._waiting_since = scope.context.clock.monotonic()
         self._other_stores = [other for other in scope.stores if other is not store]
         self._blocked_at: datetime | None = None
 
@@ -84,6 +85,7 @@ class StorePruner:
 
     def on_snapshot_saved(self) -> None:
         self._next_early_retention_at = -inf
+        self._waiting_since = self._scope.context.clock.monotonic()
 
     def retry_if_full(self, term: Term, write: Callable[[], _ResultT], *, is_saving: bool = False) -> _ResultT:
         """Call `write` and return its result. If the store is full, free up space and retry once.
@@ -181,6 +183,7 @@ class StorePruner:
                 is_operator=True,
                 changes=scope.target.change_log,
                 is_full=is_full,
+                waited=timedelta(seconds=scope.context.clock.monotonic() - self._waiting_since),
                 other_pins=other_pins,
             )
             scope.count("retention", len(outcome.removed), store=self._store.name, result="removed")

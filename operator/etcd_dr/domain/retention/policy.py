@@ -48,7 +48,7 @@ from zoneinfo import ZoneInfo
 
 from etcd_dr.domain.changes.change_log import is_usable_base
 from etcd_dr.domain.changes.retention import RetainedLog, bases_to_keep
-from etcd_dr.domain.clock_skew import is_in_future
+from etcd_dr.domain.clock_skew import MAX_CLOCK_SKEW, is_in_future
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.retention.histories import needed_for_inference, protected_by_history
 from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry
@@ -56,7 +56,7 @@ from etcd_dr.domain.snapshots.elapsed import clock_offsets, expiry_cutoff, longe
 from etcd_dr.domain.snapshots.file_sources import snapshots_with_needed_files
 from etcd_dr.domain.snapshots.ordering import find_misdated
 from etcd_dr.domain.snapshots.recovery_facts import HISTORY_PROTECTION
-from etcd_dr.domain.snapshots.retention_record import RetentionSettings
+from etcd_dr.domain.snapshots.retention_record import COUNTS, RetentionSettings
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.domain.snapshots.version_changes import last_before_version_changes
@@ -75,9 +75,7 @@ HELD_POLICY_HINT = (
     "A restore brought back older retention settings, so the settings from before the restore still apply too. To end "
     "this, apply the newer settings again, or change any `retention` setting."
 )
-_SECOND = timedelta(seconds=1)
 _HORIZON_DAYS = 3700
-_COUNTS = ("keep_last", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly", "keep_yearly", "min_restore_points")
 
 
 class RetentionReasonCode(StrEnum):
@@ -158,17 +156,9 @@ class RetentionPolicy:
         except (KeyError, ValueError, OSError):
             time_zone = UTC
         return cls(
-            **{name: getattr(settings, name) for name in _COUNTS},
+            **{name: getattr(settings, name) for name in COUNTS},
             keep_within=timedelta(seconds=settings.keep_within_seconds) or None,
             time_zone=time_zone,
-        )
-
-    def settings(self, log_period: timedelta | None = None) -> RetentionSettings:
-        return RetentionSettings(
-            **{name: getattr(self, name) for name in _COUNTS},
-            keep_within_seconds=self.keep_within // _SECOND if self.keep_within else 0,
-            time_zone=str(self.time_zone),
-            change_log_seconds=log_period // _SECOND if log_period else 0,
         )
 
     @property
@@ -252,14 +242,15 @@ def decide_retention(
     now: datetime,
     changes: RetainedLog | None = None,
     reserve_for_next: bool = False,
+    waited: timedelta = timedelta(0),
 ) -> RetentionPlan:
     """Apply a retention policy to a catalog, and return a plan of which snapshots to keep and remove.
 
     If `reserve_for_next` is true, the policy is applied as if the next snapshot already existed. This frees space for
-    that snapshot when the store is full.
+    that snapshot when the store is full. `waited` is the time that is known to have passed since the last snapshot.
     """
     decide = partial(_decide_timeline, policy=policy, now=now, changes=changes)
-    decisions = decide(catalog, reserve_for_next=reserve_for_next)
+    decisions = decide(catalog, next_after=waited if reserve_for_next else None)
     newest_at = _history_time(catalog.snapshots, now)
     for clone in dict.fromkeys(map(catalog.clone_of, catalog.elsewhere)):
         other = catalog.of_clone(clone)
@@ -295,7 +286,7 @@ def _decide_timeline(
     policy: RetentionPolicy,
     now: datetime,
     changes: RetainedLog | None,
-    reserve_for_next: bool = False,
+    next_after: timedelta | None = None,
 ) -> list[RetentionDecision]:
     groups = catalog.timeline.split_at_open_breaks()
     if catalog.timeline.before_move and len(groups) == 1:  # A copy of the disk must not prune the original's snapshots.
@@ -305,9 +296,9 @@ def _decide_timeline(
             groups[catalog.tree.branch_of.get(snapshot.summary.id) is head].append(snapshot)
     decisions = []
     for group in groups:
-        reserves = reserve_for_next and group is groups[-1]
+        group_next_after = next_after if group is groups[-1] else None
         decisions += _decide_group(
-            group, policy, cluster=catalog.cluster, now=now, changes=changes, reserve_for_next=reserves
+            group, policy, cluster=catalog.cluster, now=now, changes=changes, next_after=group_next_after
         )
     latest = RetentionReason(RetentionReasonCode.NEWEST_VERIFIED, "has the cluster's newest verified data")
     decisions = [
@@ -347,7 +338,7 @@ def _decide_group(
     cluster: str,
     now: datetime,
     changes: RetainedLog | None = None,
-    reserve_for_next: bool = False,
+    next_after: timedelta | None = None,
 ) -> list[RetentionDecision]:
     snapshots = sorted(group, key=lambda snapshot: snapshot.order, reverse=True)
     reasons: dict[str, list[RetentionReason]] = {snapshot.summary.id: [] for snapshot in snapshots}
@@ -371,8 +362,9 @@ def _decide_group(
             eligible.append(snapshot)
     newest = next((snapshot for snapshot in eligible if snapshot.is_verified), None)
     simulated: tuple[Snapshot, ...] = ()
-    if reserve_for_next and newest is not None:
-        next_at = min(now, newest.taken_at + longest_counted_interval(eligible[::-1]))  # The clock may have jumped.
+    if next_after is not None and newest is not None:
+        # The current time alone does not show that the time has passed, because the clock may have jumped.
+        next_at = min(now, newest.taken_at + max(next_after, longest_counted_interval(eligible[::-1])))
         simulated = (_simulate_snapshot(newest, next_at, previous_at=next_at),)
     rules = [*_safety_rules(eligible, policy), *_policy_rules(eligible, policy, simulated=simulated)]
     if changes is not None and changes.log.spans:
@@ -576,15 +568,27 @@ def _policy_rules(
         return
     by_time = sorted(eligible, key=lambda snapshot: snapshot.taken_at, reverse=True)
     offsets = clock_offsets([*simulated, *eligible][::-1])
-    was_set_back = any(offsets[newer.summary.id] < offsets[older.summary.id] for newer, older in pairwise(eligible))
+    setbacks = _count_setbacks(eligible, offsets)
     for counted in _counted_rules(policy):
         is_calendar = counted.code is not RetentionReasonCode.LAST
         if counted.count and is_calendar:
-            yield counted.bind([*simulated, *by_time], offsets)
-        if counted.count and (was_set_back or not is_calendar):  # A slow clock makes recent snapshots look old.
-            yield counted.bind([*simulated, *eligible], offsets)
+            yield counted.bind([*simulated, *by_time], offsets, {})
+        if counted.count and (
+            any(setbacks.values()) or not is_calendar
+        ):  # A slow clock makes recent snapshots look old.
+            yield counted.bind([*simulated, *eligible], offsets, setbacks)
     if policy.keep_within is not None:
         yield _keep_within_rule([*simulated, *eligible], policy.keep_within)
+
+
+def _count_setbacks(eligible: Sequence[Snapshot], offsets: Mapping[str, timedelta]) -> dict[str, int]:
+    """Return how often the clock was set back after each snapshot. `eligible` must be ordered newest first."""
+    counts = {}
+    count = 0
+    for newer, older in pairwise(eligible):
+        count += offsets[older.summary.id] - offsets[newer.summary.id] > MAX_CLOCK_SKEW
+        counts[older.summary.id] = count
+    return counts
 
 
 def _counted_rules(policy: RetentionPolicy) -> tuple[_CountedRule, ...]:
@@ -621,16 +625,22 @@ class _CountedRule:
     count: int
     bucket_of: _BucketOf
 
-    def bind(self, eligible: Sequence[Snapshot], offsets: Mapping[str, timedelta]) -> _Rule:
+    def bind(
+        self, eligible: Sequence[Snapshot], offsets: Mapping[str, timedelta], setbacks: Mapping[str, int]
+    ) -> _Rule:
         """Apply this rule to `eligible`, and return a function that maps a snapshot to its result.
 
-        `eligible` must be ordered newest first.
+        `eligible` must be ordered newest first. A period that repeats after the clock was set back is a new period.
         """
+
+        def period_of(snapshot: Snapshot) -> tuple[str, int]:
+            return self.bucket_of(snapshot, timedelta(0)), setbacks.get(snapshot.summary.id, 0)
+
         kept: dict[str, RetentionReason] = {}
         representatives: dict[str, str] = {}
         counted = 0
         newer: Snapshot | None = None
-        for bucket, group in groupby(eligible, key=lambda snapshot: self.bucket_of(snapshot, timedelta(0))):
+        for (bucket, _), group in groupby(eligible, key=period_of):
             members = list(group)
             best = min(members, key=_preference)
             if newer is not None and newer.is_verified and self._may_share_period(newer, members[0], offsets):

@@ -6,7 +6,7 @@ on a store's contents. Copying applies it too, so a pruned job is not copied bac
 A job is deleted from a store if the retention policy has at least one rule, and all of these conditions are true for
 the job's last run:
 
-- The store no longer holds any snapshot that was taken before the run.
+- The store no longer holds any snapshot that was taken before the run, by its time or by its revision.
 - etcd-dr has deleted a snapshot that was taken after the run.
 - The run is more than `MIN_UNDO_RETENTION` older than the newest verified snapshot.
 
@@ -24,6 +24,7 @@ from etcd_dr.domain.keys.undo_jobs import RESUME_PERIOD
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.elapsed import expiry_cutoff
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 MIN_UNDO_RETENTION = timedelta(days=7)
 """The time to notice a wrong restore, even if the policy keeps only a few hours of snapshots."""
@@ -46,17 +47,28 @@ def latest_undo_cutoff(catalog: Catalog, pruned_ids: Collection[SnapshotId], *, 
 
 
 def expired_jobs(
-    run_ids: Collection[str], records: Mapping[str, UndoRecord | None], *, cutoff: datetime
+    run_ids: Collection[str],
+    records: Mapping[str, UndoRecord | None],
+    *,
+    cutoff: datetime,
+    remaining: Collection[Snapshot] = (),
 ) -> list[list[str]]:
     """Return the run IDs of each job whose last run started before `cutoff`, oldest first.
 
     `records` has None for an unreadable record, and no entry for a run that was never committed. An unreadable run is
-    kept, together with the jobs that it may have resumed.
+    kept, together with the jobs that it may have resumed. So is a run that follows one of the `remaining` snapshots,
+    because a slow clock may have dated it.
     """
     started_at = {run_id: SnapshotId.parse(run_id).taken_at for run_id in run_ids}
     job_ids = {run_id: record.job_id for run_id, record in records.items() if record is not None}
     unreadable_times = [started_at[run_id] for run_id, record in records.items() if record is None]
-    kept_jobs = set()
+    kept_jobs = {
+        record.job_id
+        for record in filter(None, records.values())
+        if any(
+            s.summary.cluster_id == record.etcd_cluster_id and s.summary.revision < record.revision for s in remaining
+        )
+    }
     for run_id, at in started_at.items():
         if at >= cutoff or any(timedelta(0) <= later - at <= RESUME_PERIOD for later in unreadable_times):
             kept_jobs.add(job_ids.get(run_id, run_id))

@@ -9,13 +9,15 @@ from __future__ import annotations
 
 from datetime import timedelta
 from hashlib import sha256
-from typing import Annotated
+from typing import Annotated, Any
 
 from pydantic import AwareDatetime, Field
 
 from etcd_dr.domain.records import StoredRecord, canonical_json
 
+COUNTS = ("keep_last", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly", "keep_yearly", "min_restore_points")
 _MAX_EARLIER = 16
+_SECOND = timedelta(seconds=1)
 _Count = Annotated[int, Field(ge=0, exclude_if=lambda value: not value)]
 _Seconds = Annotated[int, Field(ge=0, le=timedelta.max.days * 86400, exclude_if=lambda value: not value)]
 
@@ -34,6 +36,16 @@ class RetentionSettings(StoredRecord):
     time_zone: str = "UTC"
     change_log_seconds: _Seconds = 0
     """The value of `change_log.retention` when recording was last enabled."""
+
+    @classmethod
+    def of(cls, policy: Any, log_period: timedelta | None = None) -> RetentionSettings:
+        """Convert a `RetentionPolicy` or a `RetentionSection`, which have the same fields."""
+        return cls(
+            **{name: getattr(policy, name) for name in COUNTS},
+            keep_within_seconds=policy.keep_within // _SECOND if policy.keep_within else 0,
+            time_zone=str(policy.time_zone),
+            change_log_seconds=log_period // _SECOND if log_period else 0,
+        )
 
     @property
     def digest(self) -> str:

@@ -32,7 +32,7 @@ from etcd_dr.workflows.copies.objects import (
 from etcd_dr.workflows.copies.outcome import CopyDestination, CopyOutcome
 from etcd_dr.workflows.copies.ownership import read_sources, usable_sources
 from etcd_dr.workflows.snapshots.catalog import read_catalog
-from etcd_dr.workflows.snapshots.retention_settings import rules_in_effect
+from etcd_dr.workflows.snapshots.retention_rules import rules_in_effect
 
 
 def copy_changes(

@@ -42,7 +42,7 @@ from etcd_dr.workflows.copies.ownership import check_same_data, copy_marker, rea
 from etcd_dr.workflows.copies.repair import best_first, needs_repair, repair_folder
 from etcd_dr.workflows.snapshots.index import can_write_trusted_records
 from etcd_dr.workflows.snapshots.removal import list_removal_records
-from etcd_dr.workflows.snapshots.retention_settings import rules_in_effect
+from etcd_dr.workflows.snapshots.retention_rules import rules_in_effect
 
 
 def copy_snapshots(

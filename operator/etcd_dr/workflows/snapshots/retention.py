@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from functools import partial
 
 from etcd_dr.config.cluster import ChangeLogSection
@@ -38,7 +39,7 @@ from etcd_dr.workflows.changes.read import list_changes
 from etcd_dr.workflows.snapshots.other_pins import OtherStorePins
 from etcd_dr.workflows.snapshots.pin_records import is_pinned
 from etcd_dr.workflows.snapshots.removal import DeletionLock, PinnedDuringDeletion, build_removal_record, delete_objects
-from etcd_dr.workflows.snapshots.retention_settings import rules_in_effect
+from etcd_dr.workflows.snapshots.retention_rules import rules_in_effect
 from etcd_dr.workflows.snapshots.undo_retention import prune_undo_records
 from etcd_dr.workflows.undo_folders import UndoFolder
 
@@ -85,13 +86,14 @@ def apply_retention(
     dry_run: bool = False,
     changes: ChangeLogSection | None = None,
     is_full: bool = False,
+    waited: timedelta = timedelta(0),
     other_pins: OtherStorePins | None = None,
 ) -> RetentionOutcome:
     """Delete the snapshots that the policy does not retain, and return the outcome.
 
     Set `is_full` if the store has no space for a new snapshot. If normal pruning then frees less than the size of the
     newest snapshot, snapshots due to expire after the next backup are deleted early. As few as possible are deleted,
-    because that backup may still fail.
+    because that backup may still fail. `waited` is the time since the last snapshot by a monotonic clock.
 
     `policy` and `changes` are the configured settings, to which the store's records can add (see `rules_in_effect`).
     `override` replaces the resulting policy. The snapshots that the stored change log depends on are always retained.
@@ -107,21 +109,22 @@ def apply_retention(
     rules = rules_in_effect(catalog, archive.name, policy, changes, is_early=is_operator)
     policy = override or rules.policy
     prunes = is_operator or rules.is_recording or not policy.is_empty
-    listed = list_changes(archive) if prunes and catalog.clone is None else []
+    listed = list_changes(archive) if prunes and (catalog.clone is None or catalog.rivals) else []
     retained_log = rules.retained_log(listed)
     decide = partial(decide_retention, catalog, policy, now=archive.context.clock.now(), changes=retained_log)
     plan = decide()
     newest = catalog.newest_verified
     if is_full and newest is not None and plan.freed_bytes < newest.stored_bytes:
-        plan = decide(reserve_for_next=True).limited_to(2 * newest.stored_bytes)
+        plan = decide(reserve_for_next=True, waited=waited).limited_to(2 * newest.stored_bytes)
     segments: tuple[SegmentRemoval, ...] = ()
     if listed:
+        rival_ids = [snapshot.summary.id for snapshot in catalog.elsewhere] if catalog.rivals else []
         segments = removable_segments(
             listed,
             plan.kept_bases,
             keep=rules.log_period,
             is_period_known=rules.is_recording,
-            uncertain_ids=uncertain_snapshot_names(catalog),
+            uncertain_ids={*uncertain_snapshot_names(catalog), *rival_ids},
         )
     other_pins = other_pins or OtherStorePins()
     if dry_run:

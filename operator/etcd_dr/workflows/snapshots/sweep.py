@@ -98,7 +98,8 @@ def _confirm_by_store_clock(
     """Evaluate the leftovers at the store's time. An object is written only if the stored ones do not show enough."""
     written_at = max((stored.modified_at for stored in archive.store.list(archive.layout.snapshots)), default=None)
     confirmed = _find_leftovers(archive, min(now, written_at), grace) if written_at is not None else []
-    if {entry.name for entry in confirmed if entry.is_stale} >= {entry.name for entry in leftovers if entry.is_stale}:
+    recent_names = {entry.name for entry in confirmed if not entry.is_stale}
+    if written_at is not None and not any(entry.is_stale and entry.name in recent_names for entry in leftovers):
         return leftovers
     key = archive.layout.data(SnapshotId.create(now, archive.context.tokens.token()))  # Any writer may use this path.
     try:

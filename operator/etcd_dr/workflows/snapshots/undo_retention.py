@@ -45,7 +45,8 @@ def find_expired_jobs(
     for folder in folders:
         if folder.is_committed and records.get(folder.id) is None:
             records[folder.id] = _try_read_record(folder)
-    return expired_jobs(run_ids, records, cutoff=min(cutoff, max(deleted_ids).taken_at))
+    remaining = [snapshot for snapshot in catalog.snapshots if snapshot.id not in pruned_ids]
+    return expired_jobs(run_ids, records, cutoff=min(cutoff, max(deleted_ids).taken_at), remaining=remaining)
 
 
 def _try_read_record(folder: UndoFolder) -> UndoRecord | None:

@@ -25,7 +25,7 @@ def general_advice(
     if plan.method is RecoveryMethod.RESTORE and stores_kubernetes:
         yield (
             "If you changed etcd-dr's Helm release or its Secrets after the restore point, repeat the change. "
-            "Otherwise, the operator uses its old store, credentials and retention, which may delete snapshots."
+            "Otherwise, the operator uses its old store, credentials and settings."
         )
     yield from get_platform(plan.platform).reporting.new_machine_advice(plan)
     if has_old_data:
