@@ -392,7 +392,7 @@ def test_plan_warns_if_its_snapshots_would_use_a_rotated_key(single_node: LocalN
     def warns(*flags):
         result = single_node.cli("recover", "plan", *flags)
         assert result.status == 0, result.err
-        return "rotated" in result.err
+        return "it needs --recipient" in result.err
 
     assert warns("--identity", old_key)
     assert not warns("--identity", new_key)
