@@ -12,10 +12,10 @@ from etcd_dr.domain.changes.recording import RecordingGap, RecordingState
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.external_backups.ledger import BadFile, ExternalBackupCluster, ExternalBackupLedger, ServerToken
 from etcd_dr.domain.findings import Finding, Severity
+from etcd_dr.domain.health.capacity import ChangeLogGrowth, evaluate_capacity
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.readiness.objectives import Objectives, ScheduleForecast
 from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus
-from etcd_dr.domain.snapshots.capacity import ChangeLogGrowth, evaluate_capacity
 from etcd_dr.domain.snapshots.catalog import ClusterMarker, UnreadableEntry, VanishedSnapshot
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
 from etcd_dr.domain.snapshots.manifest import ExternalBackupLocation, KeyFileTrial, MisrecordedEntry, StageFacts

@@ -9,14 +9,14 @@ import pytest
 
 from builders.command_line import CommandLine
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
-from etcd_dr.domain.retention.policy import RetentionPolicy
-from etcd_dr.domain.snapshots.capacity import (
+from etcd_dr.domain.health.capacity import (
     NEARLY_FULL,
     ChangeLogGrowth,
     SnapshotGrowth,
     evaluate_capacity,
     observe_interval,
 )
+from etcd_dr.domain.retention.policy import RetentionPolicy
 from fakes.etcd_database import EtcdDatabase
 from fakes.loopback import closed_port
 

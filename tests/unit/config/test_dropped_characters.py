@@ -7,12 +7,14 @@ from datetime import timedelta
 import click
 import pytest
 
+from etcd_dr.cli.objects.options import ObjectSelectionOptions, parse_selection
 from etcd_dr.cli.parameters import NON_NEGATIVE, SECONDS
+from etcd_dr.cli.snapshots.save import parse_labels
 from etcd_dr.config.durations import parse_duration
 from etcd_dr.config.load import parse_config
 from etcd_dr.config.model import Config
 from etcd_dr.config.stores.argument import parse_store_url
-from etcd_dr.errors import ConfigError
+from etcd_dr.errors import ConfigError, UsageError
 
 KEEP_LAST = "ETCD_DR_CLUSTERS__PROD__RETENTION__KEEP_LAST"
 
@@ -99,3 +101,17 @@ def test_rejects_an_endpoint_with_a_part_that_would_be_ignored(endpoint: str) ->
 def test_rejects_a_listen_address_with_stray_brackets(address: str) -> None:
     with pytest.raises(ConfigError, match="invalid listen address"):
         load(top=f'operator: {{listen: "{address}"}}')
+
+
+def test_rejects_two_values_for_one_label() -> None:
+    with pytest.raises(UsageError):
+        parse_labels(["change=1", "change=2"])
+
+
+@pytest.mark.parametrize(
+    "options",
+    [ObjectSelectionOptions(namespace=[""]), ObjectSelectionOptions(kind=[","]), ObjectSelectionOptions(selector=[""])],
+)
+def test_empty_filter_does_not_select_every_object(options: ObjectSelectionOptions) -> None:
+    with pytest.raises(UsageError):
+        parse_selection(options)

@@ -7,14 +7,14 @@ from datetime import datetime, timedelta
 
 from etcd_dr.config.target import Target
 from etcd_dr.domain.findings import Finding
-from etcd_dr.domain.retention.policy import RetentionPolicy
-from etcd_dr.domain.snapshots.capacity import (
+from etcd_dr.domain.health.capacity import (
     HORIZON,
     ChangeLogGrowth,
     SnapshotGrowth,
     evaluate_capacity,
     observe_interval,
 )
+from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.errors import StoreError
 from etcd_dr.ports.object_store import LimitedStore

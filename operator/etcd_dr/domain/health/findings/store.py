@@ -19,6 +19,7 @@ from etcd_dr.domain.cluster import MemberStatus, format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.external_backups.evaluation import evaluate_external_files, evaluate_padding, evaluate_wal_writes
 from etcd_dr.domain.findings import EvidenceValue, Finding, FindingCode, Severity
+from etcd_dr.domain.health import capacity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import ControlPlaneObservation
 from etcd_dr.domain.health.findings import rule
@@ -27,7 +28,6 @@ from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import EndpointObservation
 from etcd_dr.domain.readiness.objectives import RECORD_CHANGES, ObjectiveStatus
 from etcd_dr.domain.retention import lifecycle
-from etcd_dr.domain.snapshots import capacity
 from etcd_dr.domain.snapshots.deletion_advice import describe_location, restore_hint
 from etcd_dr.domain.snapshots.evaluation import (
     evaluate_access,
