@@ -9,12 +9,13 @@ from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import RuleMatch
 from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.snapshots.recipients import choose_recipients
+from etcd_dr.hints import ShellCommand, hint
 
 
 @rule.readiness(
     FindingCode(
         "key.recipients_unknown",
-        "warning",
+        "info",
         "No recipient is configured, and no trusted signature confirms those of the newest snapshot. Unless the nodes "
         "or the running cluster confirm them, a restore asks, and `--yes` fails.",
         "Add `--recipient` to your restore command, or sign the snapshots.",
@@ -30,4 +31,5 @@ def unknown_recipients(facts: ReadinessFacts) -> Iterator[RuleMatch]:
     choice = choose_recipients(facts.catalog, keys.recipients, requires_encryption=True)
     if choice.options:
         summary = f"a restore with --yes may need --recipient, because {choice.reason}"
-        yield RuleMatch(summary, choice.next_step("etcd-dr restore --dry-run"))
+        advice = "If these are the keys in the operator's `encryption.recipients`, add them to your restore command:"
+        yield RuleMatch(summary, hint(advice, ShellCommand(f"etcd-dr restore --dry-run{choice.options[0].flags}")))
