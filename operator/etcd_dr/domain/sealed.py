@@ -108,11 +108,11 @@ def with_withheld_values(record: SealableT, values: bytes) -> SealableT:
     root = {"": record.replace(sealed=None).model_dump(mode="json")}
     try:
         for path, value in json.loads(values):
-            *parents, last = "", *path
+            keys: list[Any] = ["", *path]
             parent: Any = root
-            for key in parents:
+            for key in keys[:-1]:
                 parent = parent[key]
-            parent[last] = value
+            parent[keys[-1]] = value
     except (LookupError, TypeError, RecursionError) as error:
         raise ValueError("the encrypted values do not fit the record") from error
     complete = type(record).model_validate(root[""])

@@ -11,7 +11,6 @@ import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TypeVar
 
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.execution.journal import JournalEntry, JournalProgress
@@ -21,8 +20,6 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Encoder
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.workflows.sealing import Unsealer, seal
-
-_RecordT = TypeVar("_RecordT", Plan, JournalEntry)
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +49,7 @@ class JournalSealer:
     def hides_names(self) -> bool:
         return self._keys is not None
 
-    def seal(self, record: _RecordT, *, limit_bytes: int) -> Plan | JournalEntry:
+    def seal(self, record: Plan | JournalEntry, *, limit_bytes: int) -> Plan | JournalEntry:
         if self._keys is None:
             return record
         body = canonical_json(record)
@@ -65,7 +62,7 @@ class JournalSealer:
 PLAINTEXT_NAMES = JournalSealer(lambda: None)
 
 
-def _seal(record: _RecordT, keys: SealingKeys, *, limit_bytes: int) -> _RecordT:
+def _seal(record: Plan | JournalEntry, keys: SealingKeys, *, limit_bytes: int) -> Plan | JournalEntry:
     if isinstance(record, Plan):
         return seal(record, keys.encoder, limit_bytes=limit_bytes)
     if keys.can_decrypt and (sealed := seal(record, keys.encoder, limit_bytes=limit_bytes)).sealed is not None:

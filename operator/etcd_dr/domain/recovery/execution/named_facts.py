@@ -7,11 +7,10 @@ digests, paths, and the names and addresses of members and nodes.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TypeVar
 
 from etcd_dr.domain.sealed import HIDDEN
 
-_ValueT = TypeVar("_ValueT")
+_FactValue = str | int | float | bool | None
 
 STEP_INPUTS = frozenset(
     {
@@ -64,7 +63,7 @@ _HIDDEN_TASK = (
 )
 
 
-def hide_named_facts(facts: Mapping[str, _ValueT], *, keep_step_inputs: bool) -> dict[str, _ValueT | str]:
+def hide_named_facts(facts: Mapping[str, _FactValue], *, keep_step_inputs: bool) -> dict[str, _FactValue]:
     """Replace each fact that has names with a placeholder, so that a report still shows that the fact was found."""
     hidden = _REPORTED if keep_step_inputs else _REPORTED | STEP_INPUTS
     placeholders = dict.fromkeys(hidden, HIDDEN) | dict.fromkeys(_REPORTED_TASKS, _HIDDEN_TASK)
