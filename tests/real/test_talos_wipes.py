@@ -82,7 +82,7 @@ def test_erases_a_volume_only_after_a_separate_confirmation(talos_simulator, tmp
     saved = site(*run_plan, "--yes", "-o", "json")
     declined = site(*run_plan, stdin="\n")
 
-    assert unattended.error["context"]["checks"] == saved.error["context"]["checks"] == "workloads.data"
+    assert unattended.error["context"]["checks"] == saved.error["context"]["checks"] == "talos.local_volumes"
     assert listed in unattended.error["next_step"]
     assert listed in dry_run.out
     assert listed in declined.err
@@ -181,7 +181,7 @@ def test_rebuild_stops_for_a_directory_volume_unless_the_check_is_ignored(talos_
     assert f"on {survivor.address}, in /var/mnt/cache" in refused.error["next_step"]
     assert rows.exists()
 
-    site.save_plan("--method", "rebuild", *site.access, "--ignore-check", "workloads.data")
+    site.save_plan("--method", "rebuild", *site.access, "--ignore-check", "talos.local_volumes")
     result = site(*run_plan)
 
     assert result.status == 0, result.err

@@ -71,7 +71,7 @@ def test_executor_changes_nothing_if_volumes_have_appeared_since_planning(member
     for node in cluster.nodes.values():
         node.add_file(ROWS)
 
-    assert failed_checks(cluster, plan) == "workloads.data"
+    assert failed_checks(cluster, plan) == "talos.local_volumes"
     assert not cluster.nodes_that_received(*IRREVERSIBLE_CALLS)
 
 
@@ -83,7 +83,7 @@ def test_member_that_cannot_leave_is_wiped_only_if_it_has_no_volume(has_volume: 
 
     if has_volume:
         cluster.node("cp2").add_file(ROWS)
-        assert failed_checks(cluster, plan) == "workloads.data"
+        assert failed_checks(cluster, plan) == "talos.local_volumes"
         assert not cluster.nodes_that_received("Reset")
     else:
         assert cluster.run(plan).state is RecoveryState.FINISHED
@@ -110,11 +110,22 @@ def test_ignored_check_does_not_cover_volumes_that_the_plan_would_have_kept(tmp_
     cluster = make_cluster(HEALTHY, tmp_path)
     for node in cluster.nodes.values():
         node.add_file(ROWS)
-    plan = make_plan(cluster, ignored_checks=("workloads.data",))
+    plan = make_plan(cluster, ignored_checks=("talos.local_volumes",))
     cluster.node("cp2").fail("EtcdLeaveCluster", MemberTimeout("timed out"))
 
-    assert failed_checks(cluster, plan) == "workloads.data"
+    assert failed_checks(cluster, plan) == "talos.local_volumes"
     assert not cluster.nodes_that_received("Reset")
+
+
+def test_consent_to_deletions_by_kubernetes_does_not_cover_a_wipe(tmp_path: Path) -> None:
+    cluster = make_cluster(HEALTHY, tmp_path)
+    for node in cluster.nodes.values():
+        node.add_file(ROWS)
+
+    plan = make_plan(cluster, ignored_checks=("workloads.data",))
+
+    assert failed_checks(cluster, plan) == "talos.local_volumes"
+    assert not cluster.nodes_that_received(*IRREVERSIBLE_CALLS)
 
 
 def test_rollback_spares_the_node_with_the_most_volumes(tmp_path: Path) -> None:
@@ -123,7 +134,7 @@ def test_rollback_spares_the_node_with_the_most_volumes(tmp_path: Path) -> None:
         node.add_file("/var/lib/longhorn/longhorn-disk.cfg")
     cluster.node("cp1").add_file(ROWS)
 
-    cluster.run(make_plan(cluster, ignored_checks=("workloads.data",)))
+    cluster.run(make_plan(cluster, ignored_checks=("talos.local_volumes",)))
 
     assert cluster.node("cp1").wiped_labels == []
 

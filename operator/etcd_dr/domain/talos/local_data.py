@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from etcd_dr.domain.objects.body import ObjectField
 from etcd_dr.domain.objects.stored import SPEC, StoredObject
 from etcd_dr.domain.recovery.checks.risks import Risk
+from etcd_dr.domain.talos.checks import LOCAL_VOLUMES
 from etcd_dr.domain.text import escape_unprintable, format_count
-from etcd_dr.domain.workloads.impact import DATA_DESTRUCTION_CHECK
 from etcd_dr.domain.workloads.volumes import claim_of, volume_source
 from etcd_dr.hints import ShellCommand, hint
 
@@ -93,7 +93,7 @@ def local_data_risk(owners_by_node: Mapping[str, Mapping[str, str]], *, is_plann
         for node, path, owner in places
     ]
     return Risk(
-        DATA_DESTRUCTION_CHECK,
+        LOCAL_VOLUMES,
         summary=f"wiping the EPHEMERAL partition on {', '.join(owners_by_node)} permanently deletes the files of "
         f"{format_count(len(places), 'local volume')}",
         details=hint(
