@@ -78,7 +78,7 @@ def test_warns_if_a_resumed_run_discards_later_writes(app: Application, cli: Com
     assert "discards later writes to 1 key" in cli(*restore, "--dry-run", "--quiet").err
 
 
-def test_warns_before_pruning_to_a_state_long_before_the_requested_time(
+def test_requires_a_review_before_pruning_to_a_state_long_before_the_requested_time(
     app: Application, cli: CommandLine, shared_cluster: LocalCluster, stock_tools: StockTools, tmp_path: Path
 ) -> None:
     app.put({b"a": b"1"})
@@ -90,6 +90,33 @@ def test_warns_before_pruning_to_a_state_long_before_the_requested_time(
     assert "also discards" in cli(*preview, "2025-01-01T10:00:00Z", "--prune").err
     assert "also discards" not in cli(*preview, "2025-01-01T03:00:05Z", "--prune").err
     assert "also discards" not in cli(*preview, "2025-01-01T10:00:00Z").err
+
+    rejected = cli(*app.restore, "--at", "2025-01-01T10:00:00Z", "--prune", "--yes")
+
+    assert rejected.status == 64
+    assert app.read() == {b"a": b"1", b"b": b"1"}
+    assert cli(*printed_commands(rejected.err, "restore")[0], "--yes").status == 0
+    assert app.read() == {b"a": b"1"}
+
+
+def test_deletes_the_keys_of_a_similar_prefix_only_after_a_prompt(app: Application, cli: CommandLine) -> None:
+    revision = app.put({b"app/a": b"1"})
+    app.put({b"apple/a": b"1"})
+    restore = (
+        "keys",
+        "restore",
+        "--at-revision",
+        revision,
+        "--prune",
+        "--prefix",
+        f"{app.prefix}app",
+        "--cluster=prod",
+    )
+
+    assert cli(*restore, "--yes").status == 64
+    assert app.read() == {b"app/a": b"1", b"apple/a": b"1"}
+    assert cli(*restore, stdin="prod\n").status == 0
+    assert app.read() == {b"app/a": b"1"}
 
 
 def test_reports_prefixes_that_match_other_data(app: Application, cli: CommandLine) -> None:

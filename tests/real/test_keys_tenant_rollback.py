@@ -180,6 +180,9 @@ def test_one_tenant_is_rolled_back_while_the_other_keeps_writing(
         result = cli(*roll_back, "--prefix", "/tenant-a/")
 
         assert result.status == 0, result.out + result.err
+        # The time of the last change would make the data of an idle cluster look outdated.
+        source_time = datetime.fromisoformat(result.document["source"]["taken_at"])
+        assert source_time.replace(microsecond=0) == datetime.fromisoformat(restore_time).replace(microsecond=0)
         assert len(acknowledged) > writes_before_rollback
         tenant.start()
         assert read_shop(tenant) == original

@@ -24,27 +24,46 @@ _STORAGE_OVERHEAD_FACTOR = 2
 """An estimate that allows for etcd's metadata and for partly filled database pages."""
 
 
-def check_scope(restore: PlannedKeyRestore, started_at: datetime) -> Iterator[str]:
-    """Warn if the plan changes more than the command suggests."""
+def check_scope(
+    restore: PlannedKeyRestore, started_at: datetime, repeat_command: ShellCommand, *, is_unattended: bool
+) -> Iterator[str]:
+    """Warn if the plan changes more than the command suggests.
+
+    Raises UsageError instead if the plan discards data that no user has seen in it.
+    """
     plan = restore.plan
-    past = restore.past
+    for problem, advice in _find_excess(restore, started_at, repeat_command):
+        if is_unattended and plan.is_destructive and restore.resumes is None:
+            raise UsageError(
+                problem, next_step=hint("No key was changed. To review and confirm this plan, omit --yes.", advice)
+            )
+        yield hint(f"{problem}.", advice)
+    if plan.is_destructive and plan.destination != restore.past.key_range:
+        yield f"the destination ({plan.destination}) already contains data, which this plan overwrites or deletes."
+
+
+def _find_excess(
+    restore: PlannedKeyRestore, started_at: datetime, repeat_command: ShellCommand
+) -> Iterator[tuple[str, str]]:
+    """Yield a description and advice for each way in which the plan exceeds the requested keys or time."""
+    plan = restore.plan
+    taken_at = restore.past.taken_at
     if (sibling := _find_sibling_key(plan)) is not None:
         yield (
-            f"{plan.destination} also matches keys such as {escape_bytes(sibling)}, which this plan changes. To "
-            "exclude these keys, end the prefix with a slash."
+            f"{plan.destination} also matches keys such as {escape_bytes(sibling)}, which this plan changes",
+            "To exclude these keys, end the prefix with a slash.",
         )
-    if not plan.is_destructive:
+    at = restore.query.at if restore.query is not None else None
+    if not plan.is_destructive or at is None or restore.resumes is not None or taken_at is None:
         return
-    if plan.destination != past.key_range:
-        yield f"the destination ({plan.destination}) already contains data, which this plan overwrites or deletes."
-    if restore.query is None or restore.query.at is None or restore.resumes is not None or past.taken_at is None:
-        return
-    requested_at = parse_time_selector(restore.query.at, now=started_at).timestamp
-    if requested_at - past.taken_at > _TIME_TOLERANCE:
-        yield (
-            f"the source is from {format_timestamp(past.taken_at)}, but --at specifies {format_timestamp(requested_at)}."
-            " This plan also discards any changes between these times. To select an exact state, use --at-revision."
+    requested_at = parse_time_selector(at, now=started_at).timestamp
+    if requested_at - taken_at > _TIME_TOLERANCE:
+        problem = (
+            f"the source is from {format_timestamp(taken_at)}, but --at specifies {format_timestamp(requested_at)}, "
+            "so this plan also discards any changes between these times"
         )
+        advice = "To select an exact state, use --at-revision. To select this source explicitly, run:"
+        yield problem, hint(advice, repeat_command)
 
 
 def _find_sibling_key(plan: KeyRestorePlan) -> bytes | None:

@@ -93,6 +93,8 @@ class DatabaseResolver:
         self._from = from_ or default_selector(trusted, at=at)
         self.stored_cluster: str | None = None
         """The cluster's name in the store, after the store has been opened."""
+        self.current_at: datetime | None = None
+        """The time that the selected data in the store represents. It can be long after the last change."""
         self.damage: DatabaseDamage | None = None
         """The damage of the file or data directory, after it has been opened."""
 
@@ -133,6 +135,7 @@ class DatabaseResolver:
             self.stored_cluster = access.cluster
             catalog = read_trusted_catalog(access, self._trusted)
             restore_point = resolve_restore_point(self._invocation, access, catalog, selector)
+            self.current_at = restore_point.at if restore_point.uncertain_period is None else None
             tools = ConfiguredToolset(access.target, self._context, access.archive)
             if restore_point.segments:
                 from etcd_dr.workflows.history.change_log import open_logged  # Loads numpy.

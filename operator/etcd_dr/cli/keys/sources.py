@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from dataclasses import replace
 from datetime import datetime
 from functools import cache, partial
 
@@ -47,7 +48,8 @@ class KeySources(DatabaseResolver):
             elif self._revision is not None:
                 yield search.at_revision(self._revision)
             else:
-                yield search.final_state()
+                past = search.final_state()
+                yield replace(past, taken_at=self.current_at or past.taken_at)
 
     def deleted(self, key_range: KeyRange, since: datetime | None = None, *, with_values: bool = False) -> DeletedKeys:
         reject_combination({"--deleted": True, "--at-revision": self._revision})

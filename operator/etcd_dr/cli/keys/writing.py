@@ -126,7 +126,7 @@ class KeyWriter:
             if self.options.roll_back_kubernetes:
                 check_rollback_plan(restore.plan)
             self._warn(check_resumed_source(restore, self.client, repeat_command))
-            self._warn(check_scope(restore, self.started_at))
+            self._warn(check_scope(restore, self.started_at, repeat_command, is_unattended=self.options.yes))
         if restore.plan.write_bytes >= _QUOTA_CHECK_MIN_BYTES:
             observation = cluster_observer(self.invocation.target(), self.context).observe(probe_peers=False)
             self._warn(check_quota(restore.plan, observation))
