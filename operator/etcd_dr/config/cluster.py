@@ -259,8 +259,9 @@ class MassDeletionSection(Section):
     """Monitor the number of live keys."""
     threshold_percent: float = Field(default=30.0, gt=0, le=100)
     """Percentage of all keys that must be deleted to trigger the detection."""
-    min_keys: int = Field(default=500, ge=1)
-    """Minimum number of keys that must be deleted to trigger the detection."""
+    min_keys: int | None = Field(default=None, ge=1)
+    """Minimum number of keys that must be deleted to trigger the detection. Defaults to 500, or to 50 if at least 90%
+    of all keys are deleted."""
     within: PositiveDuration = timedelta(hours=1)
     """Period in which the deletions must occur. A slower decline is ignored."""
     interval: PositiveDuration = timedelta(minutes=1)

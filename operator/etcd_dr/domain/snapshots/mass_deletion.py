@@ -29,6 +29,9 @@ from etcd_dr.hints import ShellCommand, hint
 PINNED_BY = "etcd-dr tripwire"
 _MAX_BUMP_INTERVAL = timedelta(minutes=15)  # Over a longer interval, a million new revisions may be real writes.
 _MAX_SNAPSHOT_AGE = timedelta(days=1)  # A drop since an older snapshot may have been gradual.
+_DEFAULT_MIN_KEYS = 500
+_NEARLY_ALL_PERCENT = 90
+_NEARLY_ALL_MIN_KEYS = 50
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,17 +39,20 @@ class MassDeletionThresholds:
     """The thresholds for mass-deletion detection.
 
     A mass deletion is detected when the key count drops by at least `fall_percent` percent and at least `min_keys`
-    during the time window `within`. `hold` is how long to keep reporting an unacknowledged deletion.
+    during the time window `within`. Without `min_keys`, the minimum is lower if nearly all keys are gone, so that a small
+    cluster is protected too. `hold` is how long to keep reporting an unacknowledged deletion.
     """
 
     fall_percent: float = 30.0
-    min_keys: int = 500
+    min_keys: int | None = None
     within: timedelta = timedelta(hours=1)
     hold: timedelta = timedelta(days=7)
 
     def is_mass_deletion(self, before: int, after: int) -> bool:
         lost = before - after
-        return lost >= self.min_keys and 100.0 * lost >= self.fall_percent * before
+        is_nearly_all = 100 * lost >= _NEARLY_ALL_PERCENT * before
+        min_keys = self.min_keys or (_NEARLY_ALL_MIN_KEYS if is_nearly_all else _DEFAULT_MIN_KEYS)
+        return lost >= min_keys and 100.0 * lost >= self.fall_percent * before
 
     def detect_drop(self, before: int, before_at: datetime, after: int, at: datetime) -> KeyCountDrop | None:
         if not self.is_mass_deletion(before, after):

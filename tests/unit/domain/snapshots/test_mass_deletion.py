@@ -246,3 +246,20 @@ def test_undo_hint_restores_by_namespace_or_lists_deleted_objects() -> None:
     assert undo_hint(two).endswith("--dry-run\nRepeat the command for cart.")
     assert hint_commands(undo_hint(key_drop())) == ["etcd-dr objects list --deleted"]
     assert undo_command("shop; id") == ""
+
+
+@pytest.mark.parametrize(
+    ("min_keys", "before", "after", "is_detected"),
+    [
+        pytest.param(None, 300, 0, True, id="a small cluster loses all keys"),
+        pytest.param(None, 300, 30, True, id="a small cluster loses 90%"),
+        pytest.param(None, 650, 400, False, id="a small cluster loses an application"),
+        pytest.param(None, 49, 0, False, id="a few registrations expire"),
+        pytest.param(None, 1500, 1000, True, id="a large cluster loses a third"),
+        pytest.param(500, 300, 0, False, id="a configured minimum always applies"),
+    ],
+)
+def test_default_minimum_covers_small_clusters(
+    min_keys: int | None, before: int, after: int, is_detected: bool
+) -> None:
+    assert MassDeletionThresholds(min_keys=min_keys).is_mass_deletion(before, after) is is_detected
