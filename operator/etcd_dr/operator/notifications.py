@@ -4,8 +4,8 @@
   queue is full, new messages are dropped and counted.
 - Only the replica that leads a cluster sends its notifications. The notification history is kept in memory, so ongoing
   problems are reported again after a restart or a change of leader. A duplicate is better than a missed notification.
-- Failed deliveries are counted and logged. They are not queued again, because the next message reports the current
-  state.
+- Failed deliveries are counted and logged. They are not queued again, because they could be outdated by then. Instead,
+  the problems that are still active are reported again after a delay.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 
 from etcd_dr.config.model import Config
@@ -38,6 +38,7 @@ from etcd_dr.ports.operator import HintPresenter, Leadership, LeadershipMode, No
 from etcd_dr.wiring.clients import open_notifier
 
 _MAX_QUEUE_LENGTH = 100
+_RESEND_DELAY = timedelta(minutes=5)
 _MAX_WAIT_SECONDS = 60.0
 _MIN_WAIT_SECONDS = 0.05
 _STOP_SECONDS = 2.0
@@ -111,6 +112,9 @@ class NotificationSender:
     def evaluate(self) -> datetime | None:
         """Queue the notifications that are due, and return the next evaluation time, if any."""
         now = self._clock.now()
+        for receiver, outbox in self._outboxes.items():
+            for notification in outbox.take_undelivered(created_before=now - _RESEND_DELAY):
+                self._mark_unreported(receiver, notification)
         check_times = []
         for state in self._board.all():
             should_notify = self._may_notify_of(state.cluster)
@@ -133,6 +137,14 @@ class NotificationSender:
                     outbox.put(Notification(state.cluster, now, tuple(items)))
                 check_times.append(decision.next_check_at)
         return min((at for at in check_times if at is not None), default=None)
+
+    def _mark_unreported(self, receiver: NotificationReceiver, notification: Notification) -> None:
+        """Make the problems of an undelivered message due, unless a later message has reported them."""
+        key = (receiver.notifier.name, notification.cluster)
+        self._ledgers[key] = {
+            identity: replace(entry, reported_severity=Severity.OK) if entry.reported_at == notification.at else entry
+            for identity, entry in self._ledgers.get(key, {}).items()
+        }
 
     def _conditions_of(self, state: ClusterState) -> tuple[Finding, ...]:
         """Return the cluster findings that can trigger a notification.
@@ -182,6 +194,7 @@ class Outbox(BackgroundLoop):
         self._metrics = metrics
         metrics.initialize(receiver=notifier.name)
         self._queue: deque[Notification] = deque()
+        self._undelivered: deque[Notification] = deque()
         super().__init__(
             f"notify-{notifier.name}",
             self._send_all,
@@ -203,6 +216,7 @@ class Outbox(BackgroundLoop):
             self._queue.append(notification)
             self.wake()
             return
+        self._undelivered.append(notification)
         self._count("dropped")
         labels = {"receiver": self._notifier.name, "cluster": notification.cluster}
         self._events.emit("notification.dropped", level="error", **labels)
@@ -221,11 +235,19 @@ class Outbox(BackgroundLoop):
         except Exception as error:  # noqa: BLE001 - later messages must still be sent
             # The message of a third-party exception may contain the receiver's URL, which is a secret.
             fields |= error_fields(error) if isinstance(error, EtcdDrError) else {"error_code": type(error).__name__}
+            self._undelivered.append(notification)
             self._count("failed")
             self._events.emit("notification.failed", level="error", **fields)
         else:
             self._count("delivered")
             self._events.emit("notification.delivered", level="info", **fields)
+
+    def take_undelivered(self, *, created_before: datetime) -> list[Notification]:
+        """Remove and return the messages that failed or were dropped."""
+        messages = []
+        while self._undelivered and self._undelivered[0].at <= created_before:
+            messages.append(self._undelivered.popleft())
+        return messages
 
     def _count(self, result: str) -> None:
         self._metrics.add("notifications", receiver=self._notifier.name, result=result)

@@ -124,6 +124,27 @@ def test_notifies_when_a_problem_starts_and_when_it_is_resolved(
     assert not resolved.is_firing
 
 
+def test_undelivered_problem_is_reported_again_before_its_reminder(
+    env: FakeEnvironment,
+    board: StatusBoard,
+    metrics: OperatorMetrics,
+    notifier: FakeNotifier,
+    sender: NotificationSender,
+) -> None:
+    notifier.faults = [NotificationFailed("HTTP 503", subject="receiver oncall", next_step="Check the receiver.")]
+    sender.start()
+    board.update("prod", **FAILING)
+    eventually(lambda: notification_counts(metrics)["failed"] == 1)
+
+    env.clock.advance(5 * 60)
+    board.update("prod", failures=3)
+    eventually(lambda: notification_counts(metrics)["delivered"] == 1)
+    sender.stop()
+
+    [message] = notifier.delivered
+    assert [item.condition.code for item in message.items] == ["snapshot.failing"]
+
+
 def test_only_the_leader_notifies_and_only_once_per_term(
     env: FakeEnvironment, board: StatusBoard, is_leader: Mock, sender: NotificationSender
 ) -> None:
