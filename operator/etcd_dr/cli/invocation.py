@@ -247,7 +247,7 @@ class Invocation:
 
             variable = variable.strip(STRAY_CHARACTERS)
         specified = self.options.config or (Path(variable) if variable else None)
-        return specified or next((path for path in self.process.default_config_paths if path.is_file()), None)
+        return specified or self.process.find_default_config()
 
     def _load_config(self) -> Config | None:
         path = self.config_file

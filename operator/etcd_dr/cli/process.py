@@ -17,6 +17,7 @@ import getpass
 import os
 import signal
 import socket
+import stat
 import sys
 import threading
 import time
@@ -65,6 +66,21 @@ class Process:
     detects_local_etcd: bool = False
     error_hints: list[str] = field(default_factory=list)
     """Hints that a running command adds to any error that ends it, including a forced exit after a signal."""
+
+    def find_default_config(self) -> Path | None:
+        """Return the first default configuration file that exists.
+
+        Raises ConfigError if any local user could have created it, as in /tmp. The configuration selects the store,
+        the recipients and the programs to run.
+        """
+        path = next((path for path in self.default_config_paths if path.is_file()), None)
+        if path and path.parent.stat().st_mode & stat.S_IWOTH and path.lstat().st_uid not in (0, os.geteuid()):
+            raise ConfigError(
+                "the configuration file belongs to another user, and is in a directory that every user can write to",
+                subject=str(path.absolute()),
+                next_step="Run the command in another directory. If you trust the file, specify it with --config FILE.",
+            )
+        return path
 
     @classmethod
     def current(cls) -> Process:
