@@ -136,6 +136,15 @@ def test_save_to_a_file_creates_only_that_file(cli: CommandLine, tmp_path: Path)
     assert sorted(path.name for path in tmp_path.iterdir()) == ["plain.db", "store"]
 
 
+def test_save_to_a_file_writes_no_plain_text_if_encryption_is_requested(cli: CommandLine, tmp_path: Path) -> None:
+    recipient = cli("config", "keygen", "--to", tmp_path / "key").out.strip()
+
+    result = cli("snapshot", "save", tmp_path / "etcd.db.age", "--recipient", recipient)
+
+    assert result.status == 64
+    assert not (tmp_path / "etcd.db.age").exists()
+
+
 def test_status_of_a_saved_file_agrees_with_etcdctl(cli: CommandLine, stock_tools: StockTools, tmp_path: Path) -> None:
     file = tmp_path / "plain.db"
     cli("snapshot", "save", file)

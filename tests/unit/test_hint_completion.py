@@ -19,6 +19,7 @@ WITH_OPTIONS = HintCompleter(
     GlobalOptions(config=Path("/my file"), cluster="prod", user="root:secret", store="/b", **KEY_OPTIONS).specified()
 )
 TARGET_FLAGS = "--config '/my file' --cluster prod --user root --store /b"
+COMMAND_FLAGS = f"{TARGET_FLAGS} --identity key"
 WITH_TALOS = HintCompleter(GlobalOptions(talosconfig=Path("/t"), talos_context="prod", talos_nodes="a,b").specified())
 WITH_INSECURE_TLS = HintCompleter(
     GlobalOptions(insecure_skip_tls_verify=True, dial_timeout="9s", command_timeout="1m").specified()
@@ -38,24 +39,24 @@ HTTP_DEFRAG = "etcdctl --endpoints=http://m1 defrag"
     ("completer", "line", "expected"),
     [
         pytest.param(
-            WITH_OPTIONS, MEMBERS, f"{MEMBERS} {TARGET_FLAGS}", id="target options are quoted and omit the password"
+            WITH_OPTIONS, MEMBERS, f"{MEMBERS} {COMMAND_FLAGS}", id="target options are quoted and omit the password"
         ),
         pytest.param(
             WITH_OPTIONS,
             f"{MEMBERS} | grep --store x",
-            f"{MEMBERS} {TARGET_FLAGS} | grep --store x",
+            f"{MEMBERS} {COMMAND_FLAGS} | grep --store x",
             id="before a pipe",
         ),
         pytest.param(
             WITH_OPTIONS,
             f"{MEMBERS} && etcd-dr status health",
-            f"{MEMBERS} {TARGET_FLAGS} && etcd-dr status health {TARGET_FLAGS}",
+            f"{MEMBERS} {COMMAND_FLAGS} && etcd-dr status health {COMMAND_FLAGS}",
             id="two commands",
         ),
         pytest.param(
             WITH_OPTIONS,
             "etcd-dr snapshot save",
-            f"etcd-dr snapshot save {TARGET_FLAGS} --recipient age1x --no-encryption",
+            f"etcd-dr snapshot save {TARGET_FLAGS} --recipient age1x --no-encryption --identity key",
             id="recipients",
         ),
         pytest.param(
@@ -67,7 +68,7 @@ HTTP_DEFRAG = "etcdctl --endpoints=http://m1 defrag"
         pytest.param(
             WITH_OPTIONS,
             f"{MEMBERS} --cluster a",
-            f"{MEMBERS} {TARGET_FLAGS.replace(' --cluster prod', '')} --cluster a",
+            f"{MEMBERS} {COMMAND_FLAGS.replace(' --cluster prod', '')} --cluster a",
             id="existing option takes precedence",
         ),
         pytest.param(
@@ -185,3 +186,11 @@ def test_pipe_is_replaced_with_a_placeholder(pipe: str) -> None:
         completer.complete_command("etcd-dr restore") == "etcd-dr restore --identity IDENTITY-FILE --identity old.key"
     )
     assert completer.complete_command(f"ssh-add {pipe}") == "ssh-add FILE"
+
+
+@pytest.mark.parametrize("options", [{"store": "/b"}, {"store": "/b", "recipient": ["age1x"]}])
+def test_save_to_a_file_gets_no_recipient(options: dict[str, object]) -> None:
+    completer = HintCompleter(options, has_configuration=False)
+
+    assert "--recipient" in completer.complete_command("etcd-dr snapshot save")
+    assert "--recipient" not in completer.complete_command("etcd-dr snapshot save before.db")

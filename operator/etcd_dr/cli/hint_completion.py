@@ -129,9 +129,12 @@ class HintCompleter:
         excluded = set(args)
         if "--plan" in args:
             excluded.add("--new-node")  # The plan specifies its machines.
+        saves_file = name == "snapshot save" and bool(args) and not args[0].startswith(("-", "&", ";"))
+        if saves_file:
+            excluded |= _ENCRYPTION_FLAGS  # The file is never encrypted.
         missing = [option for option in self._options_for(name) if option.split()[0] not in excluded]
         reads_path = name in _BACKUP_COMMANDS and _PATH_PATTERN.match(rest)
-        if not self.has_configuration and not reads_path:
+        if not self.has_configuration and not reads_path and not saves_file:
             missing += _placeholders(name, {*args, *(option.split()[0] for option in missing)})
         if self.lacks_identity and name in _DECRYPTING_COMMANDS and "--identity" not in args:
             missing.append("--identity KEYFILE")
