@@ -69,7 +69,7 @@ def test_runs_the_plan_after_its_digest_is_approved(
     driver.assert_phase(RequestPhase.AWAITING_APPROVAL)
     assert_not_started(recovery)
     assert not recovery.control_plane.is_held
-    assert driver.details.plan.digest == str(recovery.plan.digest)
+    assert recovery.plan.is_approved_by(driver.details.plan.digest)
     assert not driver.session.journal().recovery_ids(), "`recover resume` could run the unapproved plan"
 
     approve_and_reconcile(api, driver)
