@@ -329,8 +329,9 @@ class SnapshotSection(Section):
     """Database size above which HashKV is queried on only one follower and never on the leader. Above this size,
     snapshots of a single-member cluster do not reach `consistent`."""
     plaintext_names: bool = False
-    """Also list the largest namespaces and key prefixes in the manifests of encrypted snapshots and external backups,
-    and the affected objects and keys in the stored records of a restore. These records are never encrypted."""
+    """Store the cluster's names unencrypted in the records of encrypted snapshots and of recoveries, so that commands
+    show them without the key. This also lists the largest namespaces and key prefixes in the manifests of encrypted
+    snapshots and external backups."""
 
 
 class RetentionSection(Section):
