@@ -37,7 +37,7 @@ OPEN_DIRECTORY_STORE = """
 from types import SimpleNamespace
 from etcd_dr.config.stores.argument import parse_store_url
 from etcd_dr.wiring.stores import open_store
-parts = dict.fromkeys(('tokens', 'events', 'cancellation', 'fail_fast')) | {'clock': SimpleNamespace(monotonic=float)}
+parts = dict.fromkeys(('tokens', 'events', 'cancellation', 'fail_fast', 'keeps_disk_reserve')) | {'clock': SimpleNamespace(monotonic=float)}
 open_store(parse_store_url('/nowhere'), SimpleNamespace(**parts), None)
 """
 OPEN_S3_STORE = OPEN_DIRECTORY_STORE.replace("/nowhere", "s3://backups?region=eu-1")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from pathlib import Path
 
 from etcd_dr.config.store_location import location_of
@@ -16,7 +16,7 @@ def placeholder_for(path: Path) -> Path:
     return PLACEHOLDER_DIRECTORY / path.name
 
 
-def portable_url(section: StoreSection, locate: Callable[[Path], Path]) -> str:
+def portable_url(section: StoreSection, locate: Callable[[Path], Path], *, without: Collection[str] = ()) -> str:
     """Return the URL with all settings, except those that select credentials. `locate` translates each file's path."""
     url = location_of(section).url
     settings = section.settings
@@ -24,7 +24,7 @@ def portable_url(section: StoreSection, locate: Callable[[Path], Path]) -> str:
         return url.removeprefix("file://")
     changes: dict[str, Path | None] = {}
     for name, value in settings:
-        if name == "profile" or value in settings.credential_paths:
+        if name in ("profile", *without) or value in settings.credential_paths:
             changes[name] = None
         elif isinstance(value, Path):
             changes[name] = locate(value)

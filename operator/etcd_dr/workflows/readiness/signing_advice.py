@@ -21,7 +21,8 @@ def signing_advice(target: Target) -> str:
     if not target.signing_secret:
         command = ShellCommand(shlex.join([*words, "--operator-key", str(key_file)]))
         return hint("Run this command on the operator's machine:", command)
-    words += ["--store", portable_url(target.store, placeholder_for), "--operator-secret", target.signing_secret]
+    url = portable_url(target.store, placeholder_for, without=("call_timeout",))  # `status` shortens the timeout.
+    words += ["--store", url, "--operator-secret", target.signing_secret]
     return hint(
         "Run this command where you have the key file, the store's credentials and a kubeconfig:",
         ShellCommand(shlex.join(words)),
