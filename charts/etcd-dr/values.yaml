@@ -58,8 +58,9 @@ immutableConfig: true
 # docs/concepts/security-model.md#access-to-the-control-plane-files).
 kubeadm: false
 # Additional paths on the node that contain control-plane files, such as /etc/haproxy. Requires `kubeadm`. The operator
-# mounts them read-only, and gets the capability DAC_OVERRIDE. Helm adds the paths for Kubespray (/etc) and minikube
-# (/var/lib/minikube/certs) automatically. List them here if you render the chart without a cluster, as Argo CD does.
+# mounts them read-only, and gets the capability DAC_OVERRIDE. Helm adds the paths for Kubespray (/etc/ssl/etcd/ssl)
+# and minikube (/var/lib/minikube/certs) automatically. List them here if you render the chart without a cluster, as
+# Argo CD does.
 kubeadmHostPaths: []
 
 # Client certificate for etcd, mounted at /etc/etcd-dr/pki. Clusters use it automatically unless the values already

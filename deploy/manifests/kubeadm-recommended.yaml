@@ -164,14 +164,20 @@ spec:
             - python3
             - -c
             - |
-              import pathlib, shutil, sys
+              import glob, pathlib, re, shutil, sys
         
-              for path in sys.argv[1:]:
+              unit = "/node/etc/systemd/system/etcd.service"
+              units = [path.removeprefix("/node") for path in glob.glob(unit) + glob.glob(unit + ".d/*.conf")]
+              paths = sys.argv[1:] + units
+              for path in paths:
                   copy = pathlib.Path("/host" + path)
                   try:
                       copy.parent.mkdir(parents=True, exist_ok=True)
                       copy.unlink(missing_ok=True)
                       shutil.copy("/node" + path, copy)
+                      if path in units:
+                          found = re.findall(r"""(?m)^\s*EnvironmentFile\s*=\s*["']?-?(/etc/[^\s"']+)""", copy.read_text("latin-1"))
+                          paths += [file for file in found if file not in paths]
                   except OSError as error:
                       print(f"skipped {path}: {error.strerror}")
           args:
@@ -220,7 +226,7 @@ spec:
               value: /host
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
-              value: "94bcfeee6a8353a2"
+              value: "9d052382d82c4f21"
             # `etcd-dr status` uses this name in the command that gives the operator its signing key.
             - name: OPERATOR_SIGNING_SECRET
               value: kube-system/etcd-dr-signing

@@ -11,6 +11,7 @@ discards the changes to these directories and kills its processes.
 from __future__ import annotations
 
 import io
+import json
 import os
 import shutil
 import subprocess
@@ -257,3 +258,29 @@ def _start_etcd(sandbox: Sandbox, etcd: EtcdBinaries) -> None:
     write_pod(manifest, "etcd", command, data_dir=Path("/var/lib/etcd"), pki_dir=_PKI, version=etcd.version)
     sandbox.start(sys.executable, kubelet.__file__, _MANIFESTS, _KUBELET)
     sandbox.wait_for("an etcd that serves", "etcdctl put /kept before")
+
+
+def _etcd_container(node: Sandbox) -> dict[str, object]:
+    [container] = json.loads(node.succeed("crictl ps -a -o json"))["containers"]
+    return container
+
+
+def damage_data(node: Sandbox) -> None:
+    """Truncate etcd's database and WAL, and wait until etcd has crashed and is in a long restart back-off.
+
+    With an intact WAL, a rebuild would be recommended instead of a restore.
+    An assessment that coincides with a restart would find a running etcd process.
+    """
+    healthy_id = _etcd_container(node)["id"]
+    node.succeed("mv /etc/kubernetes/manifests/etcd.yaml .")
+    wait_for("etcd to stop", lambda: _etcd_container(node)["state"] == "CONTAINER_EXITED", seconds=60)
+    node.succeed("truncate -s 0 /var/lib/etcd/member/wal/*.wal")
+    node.succeed("truncate -s 9000 /var/lib/etcd/member/snap/db; echo 600 > /var/lib/kubelet/back-off")
+    node.succeed(": > /var/lib/kubelet/etcd.log; mv etcd.yaml /etc/kubernetes/manifests/")
+
+    def has_crashed() -> bool:
+        # The first restart has no back-off. Use a single listing, so that the state is the new container's state.
+        container = _etcd_container(node)
+        return container["id"] != healthy_id and container["state"] == "CONTAINER_EXITED"
+
+    wait_for("etcd to crash", has_crashed, seconds=60)

@@ -174,6 +174,6 @@ def test_mounts_the_certificates_that_the_kubeadm_configuration_names(cluster: H
 
     assert extra_mounts("{certificatesDir: /etc/kubernetes/pki, etcd: {local: {}}}") == []
     assert extra_mounts("certificatesDir: /var/lib/minikube/certs") == ["/var/lib/minikube/certs"]
-    assert extra_mounts("etcd: {external: {caFile: /etc/ssl/etcd/ssl/ca.pem}}") == ["/etc"]
+    assert extra_mounts("etcd: {external: {caFile: /etc/ssl/etcd/ssl/ca.pem}}") == ["/etc/ssl/etcd/ssl"]
     assert extra_mounts("etcd: {external: {caFile: /etc/kubernetes/pki/ca.pem, keyFile: /srv/tls/a}}") == ["/srv/tls"]
     assert extra_mounts("[invalid") == []

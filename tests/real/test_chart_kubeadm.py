@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+from pathlib import Path
+
 import pytest
 import yaml
 
@@ -50,6 +54,25 @@ def test_the_init_container_copies_the_kubelet_files_that_are_not_mounted(chart:
     [container] = chart.render(RECOMMENDED).pod["initContainers"]
 
     assert set(container["args"]) == {path for path in KUBELET_FILES if not path.startswith("/etc/kubernetes/")}
+
+
+def test_the_init_container_copies_only_the_settings_of_an_etcd_service(chart: Chart, tmp_path: Path) -> None:
+    needed = {
+        "etc/systemd/system/etcd.service": "[Service]\nEnvironmentFile=-/etc/etcd.env\n",
+        "etc/systemd/system/etcd.service.d/limits.conf": "[Service]\nEnvironmentFile=/etc/etcd/limits\n",
+        "etc/etcd.env": "ETCD_NAME=etcd1\n",
+        "etc/etcd/limits": "ETCD_SNAPSHOT_COUNT=100\n",
+    }
+    for name, text in (needed | {"etc/shadow": "root:x"}).items():
+        (tmp_path / "node" / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / "node" / name).write_text(text)
+    [container] = chart.render(RECOMMENDED).pod["initContainers"]
+    script = container["command"][-1].replace('"/node', f'"{tmp_path}/node').replace('"/host', f'"{tmp_path}/host')
+
+    subprocess.run([sys.executable, "-c", script, *container["args"]], check=True)
+
+    host = tmp_path / "host"
+    assert {str(file.relative_to(host)): file.read_text() for file in host.rglob("*") if file.is_file()} == needed
 
 
 def test_additional_paths_are_mounted_once_and_read_only(chart: Chart) -> None:

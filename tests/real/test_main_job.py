@@ -10,13 +10,15 @@ from pathlib import Path
 
 import pytest
 
+from real.forgery import forge_snapshot
 from real.kubeadm.applications import Applications
 from real.kubeadm.disasters import ALL_CERTIFICATES, expire_files
 from real.kubeadm.operator_replicas import assert_replicas_are_spread
 from real.kubeadm.production import WORKER, ProductionSite
 from real.kubeadm.reprovisioning import last_report, recovery_files
-from real.kubeadm.sites import CREDENTIALS
+from real.kubeadm.sites import CREDENTIALS, STORE_FLAG
 from real.kubeadm.user import User
+from real.peers.local_cluster import EtcdBinaries
 from real.readme_sandbox import REPLACE_MACHINES, RESTORE, TEST_RECOVERY
 
 pytestmark = [pytest.mark.suite("cluster"), pytest.mark.timeout(2700)]
@@ -25,7 +27,7 @@ ETCD_MANIFEST = "/etc/kubernetes/manifests/etcd.yaml"
 
 
 def test_backs_up_restores_and_reprovisions_the_cluster(
-    make_site: Callable[..., ProductionSite], stock_program: Callable[[str], Path]
+    make_site: Callable[..., ProductionSite], stock_program: Callable[[str], Path], kube_etcd: EtcdBinaries
 ) -> None:
     site = make_site(ProductionSite, 3)
     user = site.install_with_frequent_backups(stock_program("helm"))
@@ -50,6 +52,8 @@ def test_backs_up_restores_and_reprovisions_the_cluster(
     site.wait_for_scheduled_snapshot(user, min_revision=int(revision))
 
     site.replace_machines(["cp1", "cp2", "cp3"], {"new1": 7, "new2": 8, "new3": 9})
+    # No operator runs now, so the forgery stays the newest snapshot. It lacks the ConfigMap.
+    assert_rejected(user, forge_snapshot(site.network, site.store.endpoint, kube_etcd))
     reprovision_on_blank_machines(site, user)
 
     assert site.get_json("configmap", "after-the-restore")
@@ -83,14 +87,23 @@ def restore_in_place(site: ProductionSite, user: User, snapshot: str) -> None:
     site.assert_same_cluster({"cp1": "cp1", "cp2": "cp2", "cp3": "cp3"})
 
 
+def assert_rejected(user: User, snapshot: str) -> None:
+    options = f"{STORE_FLAG} --identity etcd-dr.key --to forged.db -o json"
+    result = user.run(f"{CREDENTIALS}\netcd-dr snapshot download {snapshot} {options}")
+
+    assert "snapshot.not_vouched" in result.stdout + result.stderr
+    assert not (user.home / "forged.db").exists()
+
+
 def reprovision_on_blank_machines(site: ProductionSite, user: User) -> None:
     result = user.run_in_terminal(f"{CREDENTIALS}\n{REPLACE_MACHINES.replace('--new-node cp', '--new-node new')}")
 
     assert result.status == 0, result.output
     assert result.prompts == ["addresses", "lost", "condition", "plan"]
+    assert "skipped 1 newer snapshot without a trusted signature" in result.output
     assert "pods.policy.example.com (pods in pod-network)" in " ".join(result.output.split())
-    # The limit allows for the tasks about pods that are still starting.
-    assert sum(not line.startswith("still waiting") for line in result.output.splitlines()) <= 60, result.output
+    # The limit allows for the tasks about pods that are still starting, the change log and the forged snapshot.
+    assert sum(not line.startswith("still waiting") for line in result.output.splitlines()) <= 72, result.output
     assert last_report(user)["kubernetes"]["pod_ran_on"] == "new1"
     site.assert_same_cluster({"new1": "cp1", "new2": "cp2", "new3": "cp3"})
     key = (site.machines[0].disk / "etc/kubernetes/pki/ca.key").read_bytes().splitlines()[1]

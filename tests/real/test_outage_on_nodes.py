@@ -108,7 +108,7 @@ def test_each_screen_says_each_thing_once(make_site, stock_program, tmp_path: Pa
     restore = first.run_in_terminal(f"{CREDENTIALS}\netcd-dr restore {STORE_FLAG} --identity etcd-dr.key")
     (tmp_path / "restore.txt").write_text(restore.output)
     assert restore.status == 0, restore.output
-    assert_concise(restore.output, max_lines=55)
+    assert_concise(restore.output, max_lines=59)
     assert "the replaced data up to revision" in restore.output
     site.cluster.wait_until_pods_run()
     site.cluster.kubectl("-n", "kube-system", "rollout", "status", "deployment/etcd-dr", seconds=300)

@@ -5,7 +5,6 @@ test_restore_on_nodes.py runs them on real kubeadm nodes.
 
 from __future__ import annotations
 
-import json
 import re
 import shutil
 import sys
@@ -16,7 +15,6 @@ from pathlib import Path
 import pytest
 
 from etcd_dr import __version__
-from real.kubeadm.machines import wait_for
 from real.kubeadm.user import answer_prompts
 from real.peers.kube_apiserver import KubeApiserver
 from real.peers.local_cluster import EtcdBinaries
@@ -30,6 +28,7 @@ from real.readme_sandbox import (
     TRY_IT,
     Sandbox,
     control_plane_node,
+    damage_data,
     sandbox_skip_reason,
 )
 from real.tutorials import KUBEADM, SYSTEMD, missing_lines
@@ -44,10 +43,10 @@ pytestmark = [
 _COMMAND = Path(sys.prefix) / "bin" / "etcd-dr"
 _RELEASE = Release(__version__, commit="", committed_at=0, registry="ghcr.io/etcd-dr")
 # This API server is older than the chart requires and has no controllers, so the rendered manifests are applied
-# directly.
+# directly. `-a` tells the chart that the list of APIs is complete, and lacks those of the Prometheus operator.
 _HELM = """\
 case $1 in
-  install) shift; {helm} template "$@" --no-hooks --kube-version 1.34 > rendered.yaml
+  install) shift; {helm} template "$@" --no-hooks --kube-version 1.34 -a apps/v1/Deployment > rendered.yaml
     kubectl apply --validate=false -f rendered.yaml ;;
   test) for _ in $(seq 100); do kubectl get --raw /apis/etcd-dr.io/v1alpha1 > /dev/null 2>&1 && exit; sleep 0.1; done ;;
 esac"""
@@ -93,7 +92,7 @@ def test_commands_work_as_written(kube_etcd: EtcdBinaries, stock_program: Callab
     with control_plane_node(kube_etcd, zstd=stock_program("zstd")) as node:
 
         def wait_for_snapshot():
-            node.wait_for("the first scheduled snapshot", "etcd-dr snapshot list | grep consistent")
+            node.wait_for("the first scheduled snapshot", "etcd-dr snapshot list | grep -E 'consistent|restorable'")
 
         SYSTEMD.follow(node.succeed, before={"list snapshots": wait_for_snapshot})
         node.wait_for("the restart of the operator", "test $(grep -c '\"operator.started\"' /var/log/etcd-dr) = 2")
@@ -140,32 +139,6 @@ def write_cron_backups(node: Sandbox) -> None:
     save("mon.db", hours_ago=52)
     save("tue.db", hours_ago=28, truncate_to=9000)
     save("wed.db", hours_ago=4, truncate_to=0)
-
-
-def etcd_container(node: Sandbox) -> dict[str, object]:
-    [container] = json.loads(node.succeed("crictl ps -a -o json"))["containers"]
-    return container
-
-
-def damage_data(node: Sandbox) -> None:
-    """Truncate etcd's database and WAL, and wait until etcd has crashed and is in a long restart back-off.
-
-    With an intact WAL, a rebuild would be recommended instead of a restore.
-    An assessment that coincides with a restart would find a running etcd process.
-    """
-    healthy_id = etcd_container(node)["id"]
-    node.succeed("mv /etc/kubernetes/manifests/etcd.yaml .")
-    wait_for("etcd to stop", lambda: etcd_container(node)["state"] == "CONTAINER_EXITED", seconds=60)
-    node.succeed("truncate -s 0 /var/lib/etcd/member/wal/*.wal")
-    node.succeed("truncate -s 9000 /var/lib/etcd/member/snap/db; echo 600 > /var/lib/kubelet/back-off")
-    node.succeed(": > /var/lib/kubelet/etcd.log; mv etcd.yaml /etc/kubernetes/manifests/")
-
-    def has_crashed() -> bool:
-        # The first restart has no back-off. Use a single listing, so that the state is the new container's state.
-        container = etcd_container(node)
-        return container["id"] != healthy_id and container["state"] == "CONTAINER_EXITED"
-
-    wait_for("etcd to crash", has_crashed, seconds=60)
 
 
 @pytest.mark.parametrize("page", _HELM_INSTALLATIONS)

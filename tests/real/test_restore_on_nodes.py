@@ -76,8 +76,9 @@ def test_kubeadm_cluster_is_restored_with_one_command(
     assert result.status == 0, result.output
     assert len(result.prompts) <= 3
     assert "a test pod ran on" in result.output
-    # The prompts for the addresses and for discarding a newly bootstrapped cluster need additional lines.
-    assert_concise(result.output, max_lines=55)
+    # The prompts for the addresses and for discarding a newly bootstrapped cluster need additional lines, as does the
+    # change log.
+    assert_concise(result.output, max_lines=59)
     assert site.cluster.get_json("configmap", "kept")["data"] == {"word": "before"}
     site.cluster.wait_until_pods_run()
     assert run_restricted_test_pod(site) == "Succeeded"

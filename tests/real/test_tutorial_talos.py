@@ -101,7 +101,7 @@ def back_up_and_prune_as_the_pod(workstation: Workstation, simulator: TalosSimul
     assert ADMIN not in account["spec"]["roles"]
     (workstation.home / "access-key").write_text(DOCUMENTED.access_key)
     (workstation.home / "secret-key").write_text(DOCUMENTED.secret_key)
-    config = yaml.safe_dump(rendered.config).replace("/etc/etcd-dr/store", str(workstation.home))
+    config = re.sub("/etc/etcd-dr/(store|signing)", str(workstation.home), yaml.safe_dump(rendered.config))
     (workstation.home / "pod.yaml").write_text(config)
     pod = f"TALOSCONFIG={simulator.talosconfig('pod', roles=account['spec']['roles'])} etcd-dr --config pod.yaml"
 

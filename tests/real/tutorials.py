@@ -15,6 +15,7 @@ _VARIABLE_PART = re.compile(r"\bage1\w+|\b[0-9a-f]{12,}\b|\d\w*([.:-]\w+)*( [kMG
 
 def normalize(output: str) -> str:
     """Return the output on one line, with keys, IDs, numbers, times and durations masked."""
+    output = re.sub(r"(?m)restorable *$", "consistent", output)  # The operator may drill its first snapshot.
     return " ".join(_VARIABLE_PART.sub("0", _DURATION.sub("0", output)).split())
 
 

@@ -12,9 +12,6 @@ A denied lookup fails the release, so it is attempted only if an administrator i
 {{- /*
 The node's paths that the operator mounts below /host, as a YAML list: `kubeadmHostPaths`, and the directories outside
 /etc/kubernetes in which the cluster keeps certificates. No path contains a machine's name, so they fit new nodes.
-
-If an external etcd has its certificates elsewhere in /etc, as on Kubespray, all of /etc is mounted. Reprovisioning needs
-etcd's unit and /etc/etcd.env, which cannot be mounted alone, because they may not exist and are replaced when edited.
 */}}
 {{- define "etcd-dr.kubeadmHostPaths" -}}
 {{- $paths := list }}
@@ -24,7 +21,7 @@ etcd's unit and /etc/etcd.env, which cannot be mounted alone, because they may n
 {{- range list "caFile" "certFile" "keyFile" }}
 {{- $file := include "etcd-dr.valueAt" (list $cluster (print "etcd.external." .)) }}
 {{- if not (hasPrefix "/etc/kubernetes/" $file) }}
-{{- $candidates = append $candidates (ternary "/etc" (dir $file) (hasPrefix "/etc/" $file)) }}
+{{- $candidates = append $candidates (dir $file) }}
 {{- end }}
 {{- end }}
 {{- range sortAlpha $candidates }}
@@ -40,7 +37,7 @@ etcd's unit and /etc/etcd.env, which cannot be mounted alone, because they may n
 {{- end }}
 
 {{- /*
-The init container that copies the kubelet's settings to /host.
+The init container that copies the kubelet's settings to /host, and etcd's unit with its environment files if it has one.
 
 Each of the files is optional, and a hostPath volume either fails or creates a path that does not exist. Their
 directories contain the node's passwords and the volumes of all pods, which the operator must not be able to read.
@@ -53,14 +50,20 @@ directories contain the node's passwords and the volumes of all pods, which the 
     - python3
     - -c
     - |
-      import pathlib, shutil, sys
+      import glob, pathlib, re, shutil, sys
 
-      for path in sys.argv[1:]:
+      unit = "/node/etc/systemd/system/etcd.service"
+      units = [path.removeprefix("/node") for path in glob.glob(unit) + glob.glob(unit + ".d/*.conf")]
+      paths = sys.argv[1:] + units
+      for path in paths:
           copy = pathlib.Path("/host" + path)
           try:
               copy.parent.mkdir(parents=True, exist_ok=True)
               copy.unlink(missing_ok=True)
               shutil.copy("/node" + path, copy)
+              if path in units:
+                  found = re.findall(r"""(?m)^\s*EnvironmentFile\s*=\s*["']?-?(/etc/[^\s"']+)""", copy.read_text("latin-1"))
+                  paths += [file for file in found if file not in paths]
           except OSError as error:
               print(f"skipped {path}: {error.strerror}")
   args:

@@ -50,8 +50,9 @@ class Applications:
         self._signal_controllers("STOP")
         site.kubectl("patch", "cronjob/billing", "--subresource=status", "--type=merge", "-p", json.dumps(last_run))
         site.kubectl("delete", "namespace", "shop", "--wait=false")
-        command = f"{CREDENTIALS}\netcd-dr snapshot save {STORE_FLAG} --cluster prod --recipient {recipient}"
-        saved = site.user(site.machines[0], "root").succeed(command).stdout
+        root = site.user(site.machines[0], "root")
+        options = f"--cluster prod --recipient {recipient} {site.signing_option(root)}"
+        saved = root.succeed(f"{CREDENTIALS}\netcd-dr snapshot save {STORE_FLAG} {options}").stdout
         self._patch_volume(persistentVolumeReclaimPolicy="Retain")
         self._signal_controllers("CONT")
         return re.search(r"\d{8}T\d{6}Z-[0-9a-f]+", saved)[0]

@@ -23,7 +23,7 @@ from real.kubeadm import addons
 from real.kubeadm.cluster import PATCHES, KubeadmCluster
 from real.kubeadm.load_balancer import load_balancer
 from real.kubeadm.machines import Machine, wait_for
-from real.kubeadm.sites import CREDENTIALS, RELEASE, STORE_FLAG, KubeadmSite
+from real.kubeadm.sites import CREDENTIALS, RELEASE, STORE_FLAG, VERIFIED_LEVELS, KubeadmSite
 from real.kubeadm.user import User
 from real.peers.local_cluster import EtcdBinaries
 from tools.node_disk import PAUSE_IMAGE
@@ -260,11 +260,12 @@ class ProductionSite(KubeadmSite):
         """Wait for a new verified snapshot of the operator, and assert that it is sufficient for reprovisioning."""
 
         def run_json(command: str) -> dict[str, Any]:
-            return json.loads(user.run(f"{CREDENTIALS}\netcd-dr {command} {STORE_FLAG} -o json").stdout)
+            options = f"{STORE_FLAG} --identity etcd-dr.key -o json"
+            return json.loads(user.run(f"{CREDENTIALS}\netcd-dr {command} {options}").stdout)
 
         def verified() -> set[str]:
             snapshots = [s for s in run_json("snapshot list")["snapshots"] if s["revision"] >= min_revision]
-            return {s["id"] for s in snapshots if s["reason"] == "scheduled" and s["level"] == "consistent"}
+            return {s["id"] for s in snapshots if s["reason"] == "scheduled" and s["level"] in VERIFIED_LEVELS}
 
         known = verified()
         wait_for("a new snapshot of the operator", lambda: verified() - known, seconds=420, every=5)

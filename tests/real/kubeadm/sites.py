@@ -28,6 +28,8 @@ from tools.release import Release, make_chart
 RELEASE = Release(__version__, commit="", committed_at=0, registry="ghcr.io/etcd-dr")
 CREDENTIALS = RESTORE.splitlines()[0]
 STORE_FLAG = "--store 's3://company-backups?region=eu-central-1'"
+VERIFIED_LEVELS = ("consistent", "restorable")
+"""The levels of an operator's snapshot, before and after a drill."""
 _WORKSTATION_NUMBER = 5
 
 
@@ -71,8 +73,17 @@ class Site:
         root.succeed(f"{CREDENTIALS}\netcd-dr snapshot save {STORE_FLAG} --cluster prod --recipient {recipient}")
         return root
 
+    def signing_option(self, user: User) -> str:
+        """Return the option that signs a user's manual snapshots, if the installation has created a signing key."""
+        key = self.user(self.machines[0], "root").home / "signing.key"
+        if not key.exists():
+            return ""
+        if key.parent != user.home:
+            user.copy_in(key)
+        return "--signing-key signing.key"
+
     def take_key(self, user: User):
-        """Move the key from the machine that created it to a user, and delete the rest of that machine's files."""
+        """Move the key from the machine that created it to a user, and delete that machine's Helm values."""
         root = self.user(self.machines[0], "root")
         user.copy_in(root.home / "etcd-dr.key")
         root.succeed("rm -f etcd-dr.key values.yaml")
@@ -105,7 +116,7 @@ class Site:
 def _wait_for_snapshot(user: User):
     def has_snapshot():
         listing = user.succeed(f"{CREDENTIALS}\netcd-dr snapshot list {STORE_FLAG} -o json").stdout
-        return any(snapshot["level"] == "consistent" for snapshot in json.loads(listing)["snapshots"])
+        return any(snapshot["level"] in VERIFIED_LEVELS for snapshot in json.loads(listing)["snapshots"])
 
     wait_for("the first snapshot", has_snapshot, seconds=180, every=2)
 
