@@ -105,6 +105,20 @@ def test_command_with_another_configuration_does_not_end_the_hold(operator: Oper
     assert len(operator.stored_snapshot_ids) == 10
 
 
+def test_settings_that_only_a_command_has_recorded_are_held(operator: OperatorHarness) -> None:
+    earlier = operator.database.copy()
+    operator.database.put(b"/mistake", b"x")
+    operator.set_database(operator.database)
+    for _ in range(5):
+        operator.take_snapshot(retention=configured_retention(replace(operator.target, retention=NEWER)))
+    operator.set_database(earlier)
+    operator.take_snapshot(reason="recovery", accept_new_cluster_id=True)
+
+    run(operator, OLDER, hours=2)
+
+    assert len(operator.stored_snapshot_ids) == 9
+
+
 def test_keep_options_override_the_hold(operator: OperatorHarness) -> None:
     restore_after_running(operator, NEWER)
 

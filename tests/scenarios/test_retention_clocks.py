@@ -76,6 +76,15 @@ def test_snapshots_from_before_a_jump_expire_when_the_time_has_passed(main: Memo
     assert len(main.ids) == 4
 
 
+def test_time_counts_even_if_only_the_newest_snapshot_shows_the_schedule(main: MemoryStore) -> None:
+    main.record(main.save(), since_seconds=0, until_seconds=10)
+
+    save_hourly(main, 6, changes=ChangeLogSection(enabled=True, retention=2 * HOUR), keep_last=1)
+
+    assert main.segments == []
+    assert len(main.ids) == 1
+
+
 def test_jump_keeps_the_change_log_and_undo_records(main: MemoryStore) -> None:
     changes = ChangeLogSection(enabled=True)
     base = main.save()

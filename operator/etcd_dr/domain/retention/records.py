@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from datetime import timedelta
 
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.elapsed import uncounted_seconds
+from etcd_dr.domain.snapshots.elapsed import with_elapsed_time
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.retention_record import StoreRetention
 
 _SEARCHED_SNAPSHOTS = 20
 _OPERATOR_PRECEDENCE = timedelta(days=7)
-"""How long after the operator's last snapshot a command, which may have another configuration, records no settings."""
+"""How long after the operator's last snapshot a command's settings, which may differ, only count as pending."""
 
 
 def with_retention_facts(manifest: Manifest, catalog: Catalog, configured: Sequence[StoreRetention]) -> Manifest:
@@ -21,13 +21,14 @@ def with_retention_facts(manifest: Manifest, catalog: Catalog, configured: Seque
     if ancestry is None or ancestry.history is None:  # The store could not be read.
         return manifest
     catalog = catalog.around(ancestry.parent or "")
-    parent = next((snapshot for snapshot in catalog.snapshots if snapshot.summary.id == ancestry.parent), None)
-    if parent is not None:
-        ancestry = ancestry.replace(uncounted_seconds=uncounted_seconds(manifest.taken_at, parent, catalog.snapshots))
+    ancestry = with_elapsed_time(ancestry, manifest.taken_at, catalog.snapshots)
     recorded = last_recorded_retention(catalog)
     operator_at = recorded[0].by_operator_at if recorded else None
     has_operator = operator_at is not None and manifest.taken_at - operator_at < _OPERATOR_PRECEDENCE
-    if not configured or (has_operator and configured[0].by_operator_at is None):
+    if configured and has_operator and configured[0].by_operator_at is None:
+        pending = tuple(_with_pending(entry, configured) for entry in recorded)
+        return manifest.replace(ancestry=ancestry, retention=pending)
+    if not configured:
         return manifest.replace(ancestry=ancestry, retention=recorded)
     retention = []
     for current in configured:
@@ -35,6 +36,12 @@ def with_retention_facts(manifest: Manifest, catalog: Catalog, configured: Seque
         following = previous.followed_by(current.settings, history=ancestry.history)
         retention.append(following.replace(store=current.store, by_operator_at=current.by_operator_at))
     return manifest.replace(ancestry=ancestry, retention=tuple(retention))
+
+
+def _with_pending(entry: StoreRetention, configured: Sequence[StoreRetention]) -> StoreRetention:
+    current = retention_of_store(configured, entry.store) or entry
+    settings = entry.followed_by(current.settings, history=entry.history).settings
+    return entry if settings == entry.settings else entry.replace(pending=settings)
 
 
 def last_recorded_retention(catalog: Catalog) -> tuple[StoreRetention, ...]:

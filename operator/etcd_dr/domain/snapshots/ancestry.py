@@ -102,3 +102,5 @@ class Ancestry(StoredRecord):
     uncounted_seconds: int = Field(default=0, ge=-_MAX_SECONDS, le=_MAX_SECONDS, exclude_if=lambda value: not value)
     """The sum of the intervals between this snapshot's ancestors that were negative or unusually long. They may be
     jumps of the clock, so they do not count toward the age of a backup."""
+    parent_interval_seconds: int = Field(default=0, ge=0, le=_MAX_SECONDS, exclude_if=lambda value: not value)
+    """The interval before `parent`, unless it is short. It shows what is usual even if `parent` has been pruned."""

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 
 from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.snapshots.ancestry import Ancestry
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 _COMPARED_SNAPSHOTS = 50
@@ -25,21 +26,37 @@ def longest_counted_interval(snapshots: Sequence[Snapshot]) -> timedelta:
 
     The longest recent interval is ignored, because it may have been a jump itself.
     """
-    intervals = sorted(
-        snapshot.summary.taken_at - SnapshotId.parse(ancestry.parent).taken_at
-        for snapshot in snapshots[-_COMPARED_SNAPSHOTS:]
-        if (ancestry := snapshot.summary.ancestry) is not None and ancestry.parent is not None
-    )
-    return max(_ALWAYS_COUNTED, intervals[-2] * _TOLERANCE) if len(intervals) > 1 else _ALWAYS_COUNTED
+    recent = snapshots[-_COMPARED_SNAPSHOTS:]
+    intervals = {snapshot.summary.id: _interval_before(snapshot) for snapshot in recent}
+    ancestry = recent[-1].summary.ancestry if recent else None
+    if ancestry is not None and ancestry.parent is not None:
+        intervals.setdefault(ancestry.parent, timedelta(seconds=ancestry.parent_interval_seconds))
+    longest = sorted(intervals.values())
+    return max(_ALWAYS_COUNTED, longest[-2] * _TOLERANCE) if len(longest) > 1 else _ALWAYS_COUNTED
 
 
-def uncounted_seconds(taken_at: datetime, parent: Snapshot, snapshots: Sequence[Snapshot]) -> int:
-    """Return the offset for a new snapshot that follows `parent`, which is one of `snapshots` (oldest first)."""
+def with_elapsed_time(ancestry: Ancestry, taken_at: datetime, snapshots: Sequence[Snapshot]) -> Ancestry:
+    """Complete the ancestry of a new snapshot, whose parent is one of `snapshots` (oldest first)."""
+    parent = next((snapshot for snapshot in snapshots if snapshot.summary.id == ancestry.parent), None)
+    if parent is None:
+        return ancestry
     interval = taken_at - parent.summary.taken_at
     offset = clock_offsets(snapshots)[parent.summary.id]
     if not timedelta(0) <= interval <= longest_counted_interval(snapshots):
         offset += interval
-    return int(offset.total_seconds())
+    parent_interval = _interval_before(parent)
+    is_long = parent_interval * _TOLERANCE > _ALWAYS_COUNTED
+    return ancestry.replace(
+        uncounted_seconds=int(offset.total_seconds()),
+        parent_interval_seconds=int(parent_interval.total_seconds()) if is_long else 0,
+    )
+
+
+def _interval_before(snapshot: Snapshot) -> timedelta:
+    ancestry = snapshot.summary.ancestry
+    if ancestry is None or ancestry.parent is None:
+        return timedelta(0)
+    return snapshot.summary.taken_at - SnapshotId.parse(ancestry.parent).taken_at
 
 
 def clock_offsets(snapshots: Sequence[Snapshot]) -> dict[str, timedelta]:

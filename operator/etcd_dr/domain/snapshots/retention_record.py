@@ -60,6 +60,8 @@ class StoreRetention(StoredRecord):
     settings: RetentionSettings
     held: tuple[RetentionSettings, ...] = Field(default=(), exclude_if=lambda value: not value)
     """The settings from before a restore. They apply in addition to `settings`."""
+    pending: RetentionSettings | None = Field(default=None, exclude_if=lambda value: value is None)
+    """Other settings that a command has used since the operator's last snapshot. The operator may have them too."""
     history: str | None = None
     """The history in which `settings` were last recorded."""
     changed_in: str | None = Field(default=None, exclude_if=lambda value: value is None)
@@ -80,17 +82,19 @@ class StoreRetention(StoredRecord):
         """
         if not settings.change_log_seconds:
             settings = settings.replace(change_log_seconds=self.settings.change_log_seconds)
+        pending = [self.pending] if self.pending and self.pending != settings and history != self.history else []
         if settings == self.settings:
-            return self.replace(history=history)
+            return self.replace(history=history, held=tuple(dict.fromkeys((*self.held, *pending))), pending=None)
         has_returned = settings.digest in self.earlier and (is_early or history != self.changed_in)
         is_reapplied = settings in self.held and history == self.history
         held: tuple[RetentionSettings, ...] = ()
         if (history != self.history or has_returned) and not is_reapplied:
-            held = tuple(other for other in (*self.held, self.settings) if other != settings)
+            held = tuple(other for other in (*self.held, self.settings, *pending) if other != settings)
         earlier = (*(digest for digest in self.earlier if digest != self.settings.digest), self.settings.digest)
         return self.replace(
             settings=settings,
             held=held,
+            pending=None,
             history=history,
             changed_in=None if is_reapplied else history,  # Replicas with both settings can take turns.
             earlier=earlier[-_MAX_EARLIER:],
