@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import chain
 
-from etcd_dr.domain.changes.change_log import Segment
+from etcd_dr.domain.changes.change_log import Segment, SegmentName
+from etcd_dr.domain.changes.merged import contains
 from etcd_dr.domain.changes.retention import SegmentRemoval, redundant_segments
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.catalog import Catalog
@@ -50,6 +52,8 @@ def prune_changes(archive: Archive, planned: Sequence[SegmentRemoval], listed: S
     for removal in chain(
         planned, _redundant_segments(archive, [segment for segment in listed if segment not in planned_segments])
     ):
+        if removal.segments[0] in planned_segments and (failure := _remove_unlisted_parts(archive, removal, listed)):
+            break
         deleted, failure = _remove(archive, removal)
         if deleted:
             removed.append(replace(removal, segments=deleted))
@@ -86,6 +90,30 @@ def _redundant_segments(archive: Archive, listed: Sequence[Segment]) -> Iterator
         yield SegmentRemoval(merged.recording_id, tuple(segments), "merged into a larger segment")
         if archive.size_of(segments[0].key(archive.layout)) is not None:
             locked.add(merged.recording_id)
+
+
+def _remove_unlisted_parts(archive: Archive, removal: SegmentRemoval, listed: Sequence[Segment]) -> StoreError | None:
+    """Delete the parts that the listing of a large log has omitted, and return the error that prevented it, if any.
+
+    They must not outlast their merged segments, because they would then count toward the limit of a listing.
+    """
+    names = [segment.name for segment in removal.segments]
+    expired = SegmentName(
+        min(name.first for name in names),
+        max(name.last for name in names),
+        min(name.since for name in names),
+        max(name.until for name in names),
+    )
+    listed_names = {segment.name for segment in listed if segment.recording_id == removal.recording_id}
+    folder = archive.layout.recording(removal.recording_id)
+    for entry in archive.store.list(folder):
+        with suppress(ValueError):
+            part = Segment(removal.recording_id, SegmentName.parse(entry.key.removeprefix(folder)), entry.size_bytes)
+            if part.name not in listed_names and contains(expired, part.name):
+                deleted, failure = _remove(archive, replace(removal, segments=(part,)))
+                if not deleted:
+                    return failure
+    return None
 
 
 def _remove(archive: Archive, removal: SegmentRemoval) -> tuple[tuple[Segment, ...], StoreError | None]:

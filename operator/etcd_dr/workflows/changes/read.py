@@ -27,6 +27,7 @@ from etcd_dr.domain.changes.change_log import (
     SegmentName,
     SegmentRecord,
 )
+from etcd_dr.domain.changes.merged import find_merged_parts
 from etcd_dr.domain.changes.retention import redundant_segments
 from etcd_dr.domain.clock_skew import CHECK_CLOCKS_HINT, MAX_SYNCED_CLOCK_SKEW, describe_future_time, is_in_future
 from etcd_dr.domain.digest import Digest
@@ -54,9 +55,14 @@ from etcd_dr.workflows.fallback import read_all_stores, try_each_store
 _ResultT = TypeVar("_ResultT")
 
 MAX_SEGMENTS = 300_000
-"""The maximum number of segments to list. Each listed segment takes 1 KB of memory.
+"""The maximum number of objects that a listing keeps. Each takes 1 KB of memory.
 
-The limit is enough for five weeks of ten-second segments, even if none are deleted.
+The parts of merged segments do not count, so the limit is enough for five years, even if nothing is deleted.
+"""
+MAX_UNFILTERED_SEGMENTS = 20_000
+"""The number of objects by which a listing can grow before the parts of merged segments are omitted.
+
+A smaller log is listed completely, so that pruning finds the parts and a replay can use them as substitutes.
 """
 UNUSABLE_SEGMENT_ERRORS = (SnapshotDamaged, SnapshotNotVouched, ManifestInvalid, ObjectMissing)
 """Errors that affect a single segment. Callers can fall back to other segments with the same revisions."""
@@ -99,7 +105,7 @@ def read_resumable_log(archive: Archive) -> ChangeLog:
 
 
 def list_changes(archive: Archive, base_snapshot_id: SnapshotId | None = None) -> list[Segment]:
-    """List trusted segments, including redundant ones. Raises StoreError if no store can be listed."""
+    """List trusted segments. Redundant ones are omitted only in a large log. Raises StoreError if listing fails."""
     if archive.copies:
         return _list_all_stores(archive, base_snapshot_id)
     return _trusted_segments(archive, _list_entries(archive, base_snapshot_id))
@@ -138,8 +144,13 @@ def _list_entries(archive: Archive, base_snapshot_id: SnapshotId | None) -> list
     layout = archive.layout
     folder = layout.changes if base_snapshot_id is None else layout.recording(base_snapshot_id)
     listed = list[tuple[StoreEntry, Segment]]()
+    omitted_count = 0
     for number, entry in enumerate(store.list(folder)):
-        if number == MAX_SEGMENTS:
+        if number and not number % MAX_UNFILTERED_SEGMENTS:
+            parts = _trusted_parts(archive, listed)
+            listed = [(stored, segment) for stored, segment in listed if segment not in parts]
+            omitted_count += len(parts)
+        if number - omitted_count >= MAX_SEGMENTS:
             raise StoreError(
                 f"the change log has too many objects (more than {MAX_SEGMENTS}), so pruning may not be working",
                 subject=store.url(folder),
@@ -156,6 +167,17 @@ def _list_entries(archive: Archive, base_snapshot_id: SnapshotId | None) -> list
         if segment.name.until.year < MAXYEAR:  # Avoid an overflow when a second is added to the time.
             listed.append((entry, segment))
     return listed
+
+
+def _trusted_parts(archive: Archive, listed: Sequence[tuple[StoreEntry, Segment]]) -> set[Segment]:
+    """Return the segments that a trusted, merged segment contains. A forged name must not hide genuine segments."""
+    archive.context.raise_if_cancelled()
+    try:
+        return find_merged_parts(_trusted_segments(archive, listed))
+    except StoreUnreachable:
+        raise
+    except StoreError:  # These segments may be in an archive tier, while the later ones are readable.
+        return set()
 
 
 def _trusted_segments(archive: Archive, listed: Sequence[tuple[StoreEntry, Segment]]) -> list[Segment]:

@@ -40,7 +40,7 @@ def describe_denied_deletions(archive: Archive, policy: RetentionPolicy, changes
     if changes.enabled and not _has_expiration(store, archive.layout.changes):
         yield hint(
             f"these credentials cannot delete objects in {store.url(archive.layout.root)}, and no lifecycle rule is "
-            "known to expire the change log, so it can grow until it is too large to read",
+            "known to expire the change log, so it grows without limit",
             f"{grant} For S3 and Cloud Storage, you can instead add a lifecycle rule for {archive.layout.changes}. "
             "See `etcd-dr docs record-changes`.",
         )
