@@ -6,13 +6,16 @@ the steps can detect it. A plan can be saved and run later.
 
 from __future__ import annotations
 
+import tarfile
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
+from io import BytesIO
 from pathlib import Path
 
 import pytest
 
+from builders.environment import ALICE
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.execution.journal import RecoveryState
@@ -20,6 +23,7 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.talos import node_state as talos
 from etcd_dr.errors import EtcdDrError, EtcdError, SnapshotDamaged
 from etcd_dr.workflows.recovery.steps.handlers import step_handlers
+from fakes.codec import decrypt
 from model.talos_execution import TalosExecution
 from model.talos_observation import SECRETS, etcd_spec, machine_config
 from model.talos_order import CHECKS, IRREVERSIBLE, OTHERS
@@ -148,6 +152,13 @@ def cases() -> Iterator[object]:
                 yield pytest.param(shape, condition, node, id=f"{title}-{label}-{node}")
 
 
+def read_copied_databases(directory: Path, node: str) -> Iterator[bytes]:
+    yield from (copy.read_bytes() for copy in directory.rglob(f"{node}/snap/db"))
+    for copy in directory.rglob(f"{node}.tar.age"):
+        with tarfile.open(fileobj=BytesIO(decrypt(copy.read_bytes(), ALICE))) as archive:
+            yield archive.extractfile("member/snap/db").read()
+
+
 @pytest.mark.parametrize("shape", SHAPES.values(), ids=SHAPES)
 def test_plan_succeeds_and_keeps_a_copy_of_the_wiped_data(shape: Shape, tmp_path: Path) -> None:
     cluster = TalosExecution(shape.world, tmp_path)
@@ -159,7 +170,7 @@ def test_plan_succeeds_and_keeps_a_copy_of_the_wiped_data(shape: Shape, tmp_path
     assert outcome.state is RecoveryState.FINISHED
     assert cluster.nodes_that_received("Reset", "EtcdLeaveCluster") == databases.keys()
     for name, contents in databases.items():
-        assert [copy.read_bytes() for copy in tmp_path.rglob(f"{ADDRESSES[name]}/snap/db")] == contents
+        assert list(read_copied_databases(tmp_path, ADDRESSES[name])) == contents
 
 
 def test_replaces_a_member_that_has_only_a_wal(tmp_path: Path) -> None:

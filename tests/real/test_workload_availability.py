@@ -279,6 +279,8 @@ def test_restore_reports_the_workloads_and_a_later_command_checks_again(
         assert status.status == 0
         assert re.search(r"workloads +1 of 1 is available", status.out)
 
+    del site.document["encryption"]["identity_files"]  # Without the key, the expected workloads are unknown.
+    site.write()
     elsewhere = site.cli("recover", "status", recovery_id, "--state-dir", tmp_path / "other", "-o", "json").document
     assert (elsewhere["availability"]["available"], bool(elsewhere["availability"]["notes"])) == (1, True)
     assert list(differences(examples()["restore"]["report"]["availability"], elsewhere["availability"])) == []

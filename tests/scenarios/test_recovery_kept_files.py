@@ -110,6 +110,16 @@ def test_copy_of_a_replaced_member_needs_no_private_key(recovery: RecoveryHarnes
     assert kept_files(recovery) == ["copies/cp1.tar.age"]
 
 
+def test_copy_of_a_replaced_member_with_another_history_is_an_only_copy(recovery: RecoveryHarness) -> None:
+    plan = recovery.join_plan("cp1")
+    members = (plan.facts.members[0].replace(verdict="foreign"), *plan.facts.members[1:])
+    copy = finish_with_copy(recovery, plan.replace(facts=plan.facts.replace(members=members)))
+
+    finalize(recovery, ports_with(recovery))
+
+    assert copy.is_dir()
+
+
 def test_partly_deleted_directory_does_not_replace_its_archive(recovery: RecoveryHarness) -> None:
     copy = finish_with_copy(recovery)
     finalize(recovery, ports_with(recovery, ALICE))

@@ -98,8 +98,9 @@ def _check_observation(play: Play) -> Iterator[Violation]:
 
 def _check_copies(play: Play) -> Iterator[Violation]:
     for action in play.later_actions:
-        copies = play.site.directory.glob(f"*/*/**/copies/{action.machine.host}*/snap/db")
-        if action.call == "reset" and not any(copies):
+        copies = play.site.directory.glob(f"*/*/**/copies/{action.machine.host}*")
+        has_copy = any(copy.suffix == ".age" or (copy / "snap" / "db").exists() for copy in copies)
+        if action.call == "reset" and not has_copy:
             yield Violation("17: wiped a node without a copy", action.machine.name)
 
 

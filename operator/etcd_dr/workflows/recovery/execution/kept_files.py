@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.assessment import MemberVerdict
 from etcd_dr.domain.recovery.execution.journal import RecoveryState
 from etcd_dr.domain.recovery.reporting.report import ENCRYPTED_SUFFIX
 from etcd_dr.domain.snapshots.manifest import recipients_of
@@ -67,10 +68,7 @@ def encrypt_kept_files(execution: RecoveryExecution) -> list[str]:
     if not paths or not (recipients := copy_recipients(execution.ports.tools)):
         return []
     keys = execution.ports.tools.available_keys
-    # If only members were replaced, the cluster still has their data.
-    is_only_copy = (
-        execution.plan.expected is not None or execution.recorder.progress.state is not RecoveryState.FINISHED
-    )
+    is_only_copy = not _is_data_in_cluster(execution)
     if is_only_copy and not (keys.recipients or keys.opaque_identities):
         return [_describe_failure("it may be the only copy, and no private key was specified", execution)]
     if recipients.isdisjoint(keys.recipients):
@@ -82,6 +80,14 @@ def encrypt_kept_files(execution: RecoveryExecution) -> list[str]:
         except EtcdDrError as error:
             problems.append(error.message)
     return [_describe_failure(problem, execution) for problem in dict.fromkeys(problems)]
+
+
+def _is_data_in_cluster(execution: RecoveryExecution) -> bool:
+    """Return whether the recovery has only replaced members, whose history the cluster still has."""
+    plan = execution.plan
+    has_foreign_data = any(member.verdict == MemberVerdict.FOREIGN for member in plan.facts.members)
+    is_finished = execution.recorder.progress.state is RecoveryState.FINISHED
+    return is_finished and plan.expected is None and not has_foreign_data
 
 
 def _encrypt(path: Path, recipients: frozenset[str], execution: RecoveryExecution, *, is_only_copy: bool) -> None:
