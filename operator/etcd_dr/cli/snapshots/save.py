@@ -462,7 +462,7 @@ def _validate_destination(file: Path, *, overwrite: bool) -> Path:
 
 
 def parse_labels(arguments: Sequence[str]) -> dict[str, str]:
-    labels = {}
+    labels: dict[str, str] = {}
     for argument in arguments:
         key, separator, value = argument.partition("=")
         if not separator or not key:

@@ -10,10 +10,18 @@ from datetime import datetime
 import click
 
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster, suggest_copies
-from etcd_dr.cli.command import Command, Option
+from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, confirm, pass_invocation
 from etcd_dr.cli.output import Cell, Page, table
-from etcd_dr.cli.parameters import PATH, PATH_TEXT, collect_options, dry_run_option, kube_context_option, yes_option
+from etcd_dr.cli.parameters import (
+    PATH,
+    PATH_TEXT,
+    Option,
+    collect_options,
+    dry_run_option,
+    kube_context_option,
+    yes_option,
+)
 from etcd_dr.cli.process import cancel_on_signals, whoami
 from etcd_dr.cli.snapshots.copying import (
     copies_page,
@@ -116,7 +124,7 @@ def sign(
 
     Examples:
       # Make a Helm release sign its snapshots
-      etcd-dr snapshot sign --all --identity etcd-dr.key --operator-secret kube-system/etcd-dr-signing
+      etcd-dr snapshot sign --all --identity KEY --operator-secret NAMESPACE/NAME
 
       # Preview which snapshots a separate key would sign
       etcd-dr snapshot sign --all --signing-key signing.key --dry-run
