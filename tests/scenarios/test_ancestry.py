@@ -179,6 +179,8 @@ def test_a_break_ends_when_the_lost_data_is_back(env: OperatorHarness) -> None:
 
 @pytest.mark.parametrize(("days", "is_kept"), [(89, True), (91, False)])
 def test_the_end_of_a_history_is_kept_for_90_days(env: OperatorHarness, days: int, is_kept: bool) -> None:
+    save(env)
+    env.clock.advance(200 * DAY)  # Long intervals count toward expiry only if they are usual.
     last = lose_writes(env)
     env.clock.advance(200 * DAY)
     save(env, accept_new_cluster_id=True)
@@ -537,6 +539,9 @@ def test_the_operator_of_a_clone_keeps_its_schedule_and_prunes_only_its_own_snap
 
 @pytest.mark.parametrize(("days", "is_kept"), [(89, True), (91, False)])
 def test_the_snapshots_of_an_unused_clone_expire(env: OperatorHarness, days: int, is_kept: bool) -> None:
+    for _ in range(2):  # Long intervals count toward expiry only if they are usual.
+        save(env)
+        env.clock.advance(days * DAY)
     save(env)
     move_to(env, "-staging")
     clone = save(env)

@@ -267,7 +267,7 @@ def test_operator_deletes_exactly_the_documented_kinds_and_does_not_copy_them_ba
     short_policy = {"retention": RetentionSection(keep_last=1)} if store == "main" else {"copies_keep_last": 1}
     operator.restart(change_log=RECORDING, **short_policy)
 
-    for _ in range(3):
+    for _ in range(5):  # The first two intervals could be jumps of the clock.
         operator.clock.advance(401 * 86400)
         operator.back_up()
         operator.controller.sweep()

@@ -18,7 +18,7 @@ from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime, ById, Latest, Selector
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import SnapshotAmbiguous
-from scenarios.test_ancestry import DAY, ids, move_to, restore_choices, save, stored_ids, write
+from scenarios.test_ancestry import DAY, ids, move_to, restore_choices, save, stored_ids, watch, write
 
 LATEST = Latest(verified=True)
 NO_LOG = ChangeLog(())
@@ -35,9 +35,12 @@ class Sites:
         self.before = self.save(PRODUCTION)
         self.trial = self.recover(SPARE)
 
-    def save(self, site: str, **options: object) -> Snapshot:
+    def switch_to(self, site: str) -> None:
         move_to(self.env, site)
         self.env.set_database(self._databases[site])
+
+    def save(self, site: str, **options: object) -> Snapshot:
+        self.switch_to(site)
         write(self.env, 2, site.encode())
         return save(self.env, **options)
 
@@ -71,6 +74,16 @@ def test_before_its_next_snapshot_production_records_and_is_offered_its_own_data
     assert sites.may_record(sites.before)
     assert restore_choices(sites.env, sites.before.manifest.members) == ids(sites.before, sites.trial)
     assert sites.selected() == sites.trial.summary.id
+
+
+def test_production_s_operator_reports_no_loss_and_saves_a_snapshot(sites: Sites) -> None:
+    sites.switch_to(PRODUCTION)
+
+    watch(sites.env)
+
+    assert not sites.env.scope.state.report.by_code("data.older_than_snapshot")
+    assert len(stored_ids(sites.env)) == 3
+    assert len(sites.env.catalog.rivals) == 2
 
 
 @pytest.mark.parametrize("order", [[PRODUCTION], [PRODUCTION, SPARE], [PRODUCTION, SPARE, PRODUCTION]], ids=str)

@@ -3,6 +3,7 @@
 - After the members have changed, a recovery would otherwise find outdated members in the store.
 - After the cluster has gone back to an earlier revision, it could otherwise catch up and compact the evidence before a
   snapshot records the fork.
+- After a trial recovery on other machines, the trial's data would otherwise pass for the newest.
 """
 
 from __future__ import annotations
@@ -60,6 +61,8 @@ class UnscheduledSnapshots:
             return None
         if state.recovery.value is not None and not state.recovery.value.state.is_over:
             return None  # a recovery takes its own snapshot
+        if catalog.outlived is not None:
+            return catalog.outlived  # only a snapshot shows other machines that the recovery was a trial
         newest = catalog.newest
         if report.by_code("data.older_than_snapshot") and catalog.timeline.unexplained_break is None:
             # An emptied cluster is far behind, and its snapshot would only complicate the restore.

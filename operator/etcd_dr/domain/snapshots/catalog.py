@@ -264,6 +264,9 @@ class Catalog:
     """Whether the machines in question have determined `clone`."""
     left_behind: tuple[Snapshot, ...] = ()
     """The last history of the machines in question, if the cluster appears to have moved away from them."""
+    outlived: str | None = None
+    """The history of a recovery that has replaced the machines in question. It counts as their rival, although they have
+    saved no snapshot since."""
     is_temporary: bool = False
     """Whether the cluster has no store, and the catalog has only the backup that the user specified."""
     move_record: StoreMove | None = None
@@ -279,7 +282,7 @@ class Catalog:
 
     def of_clone(self, clone: str | None) -> Catalog:
         """Return the catalog of a clone, or with None, of the cluster itself."""
-        if not any(snapshot.summary.may_be_clone for snapshot in self.trusted):
+        if self.outlived is None and not any(snapshot.summary.may_be_clone for snapshot in self.trusted):
             return self
         own = tuple(snapshot for snapshot in self.trusted if self.clone_of(snapshot) == clone)
         elsewhere = tuple(snapshot for snapshot in self.trusted if self.clone_of(snapshot) != clone)
@@ -289,7 +292,10 @@ class Catalog:
 
     @property
     def depends_on_machines(self) -> bool:
-        """Whether `seen_from` can change the catalog, because there is a clone or an unconfirmed move."""
+        """Whether `seen_from` can change the catalog, because of a clone, a move or a recovery on other machines."""
+        ancestry = self.newest.summary.ancestry if self.newest is not None else None
+        if ancestry is not None and ancestry.fork is not None and any(self.tree.replacements):
+            return True
         has_moved = any(snapshot.summary.may_be_clone for snapshot in self.snapshots)
         return bool(self.elsewhere or (has_moved and self.tree.left_behind))
 
@@ -297,11 +303,13 @@ class Catalog:
         """Return the catalog of the cluster or clone on these machines, or this catalog if they are unknown."""
         head = self.tree.head_on(members) if self.depends_on_machines else None
         if head is None and (replacement := self.tree.find_replacement(members)) is not None:
-            return replace(self, is_located=True, left_behind=tuple(replacement[0].snapshots))
+            return replace(self, outlived=replacement[1].id).of_clone(None)
         if head is None or match_machines(head.tip.manifest.topology, members) is MachineMatch.UNKNOWN:
             return self
         left_behind = tuple(head.snapshots) if head in self.tree.left_behind else ()
-        return replace(self.of_clone(head.clone), is_located=True, left_behind=left_behind)
+        # Only a snapshot proves that the replaced machines still have their cluster.
+        is_located = self.outlived is None or head.clone is not None
+        return replace(self.of_clone(head.clone), is_located=is_located, left_behind=left_behind)
 
     def around(self, snapshot_id: str) -> Catalog:
         """Return the catalog of the cluster or clone that has this snapshot."""
@@ -393,7 +401,7 @@ class Catalog:
 
     @cached_property
     def tree(self) -> HistoryTree:
-        return read_tree(self.trusted, self.recoveries)
+        return read_tree(self.trusted, self.recoveries, outlived=self.outlived)
 
     @cached_property
     def timeline(self) -> Timeline:

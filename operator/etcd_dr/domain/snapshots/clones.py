@@ -35,7 +35,7 @@ def describe_rivals(rivals: Sequence[HistoryBranch]) -> str:
     original, *recovered = (describe_machines(head.tip) for head in rivals)
     return (
         f"a recovery restored the cluster on other machines ({' and '.join(recovered)}), but the original machines "
-        f"({original}) were backed up afterward. Either the recovery was a trial, or lost machines have returned"
+        f"({original}) are in use again. Either the recovery was a trial, or lost machines have returned"
     )
 
 

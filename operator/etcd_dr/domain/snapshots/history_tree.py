@@ -193,9 +193,18 @@ class HistoryTree:
             return head.clone is not None and not head.is_undecided
         return self.current() is not None and self.find_replacement(members) is None
 
-    def separate_rivals(self) -> None:
-        """Make one of each two rivals a clone. Call this after all snapshots have been added."""
+    def separate_rivals(self, *, outlived: str | None = None) -> None:
+        """Make one of each two rivals a clone. Call this after all snapshots have been added.
+
+        `outlived` is a history that counts as a rival of its parent, although no snapshot shows that yet.
+        """
         by_id = {branch.id: branch for branch in self.branches}
+        if (assumed := by_id.get(outlived or "")) is not None:
+            side = [branch for branch in self.branches if branch.clone is None and assumed in branch.lineage()]
+            for branch in side:
+                branch.clone = assumed.id
+                branch.is_undecided = True
+            self.rivals += side[-1:]
         for original in sorted(self.branches, key=attrgetter("id"), reverse=True):
             if (recovered := by_id.get(original.rival or "")) is not None:
                 self._separate(original, recovered)

@@ -15,7 +15,9 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 
 
-def read_tree(snapshots: Iterable[Snapshot], recoveries: Iterable[RecordedRecovery] = ()) -> HistoryTree:
+def read_tree(
+    snapshots: Iterable[Snapshot], recoveries: Iterable[RecordedRecovery] = (), *, outlived: str | None = None
+) -> HistoryTree:
     """Group snapshots, which must be ordered oldest first, by their recorded or inferred history."""
     tree = HistoryTree([recovery for recovery in recoveries if recovery.is_trusted])
     by_history: dict[str | None, HistoryBranch] = {}
@@ -32,7 +34,7 @@ def read_tree(snapshots: Iterable[Snapshot], recoveries: Iterable[RecordedRecove
         branch = branch or tree.start(ancestry.history, ancestry, is_inferred=ancestry is not recorded)
         by_history[ancestry.history] = by_history[recorded.history or ancestry.history] = branch
         tree.add(snapshot, branch, ancestry)
-    tree.separate_rivals()
+    tree.separate_rivals(outlived=outlived)
     return tree
 
 

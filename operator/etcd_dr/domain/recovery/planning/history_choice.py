@@ -42,7 +42,7 @@ def plausible_histories(catalog: Catalog, options: PlanOptions, *, has_quorum: b
     histories = catalog.timeline.plausible_histories(is_rollback=is_rollback)
     if catalog.left_behind:
         first, *later = histories
-        event = f"the cluster was cloned or moved to {describe_machines(catalog.snapshots[-1])}"
+        event = f"the member was cloned or moved to {describe_machines(catalog.snapshots[-1])}"
         histories = (History(catalog.left_behind), replace(first, event=event), *later)
     for head in () if catalog.is_located else catalog.possible_moves:
         first, *later = catalog.of_clone(head.clone).timeline.plausible_histories(is_rollback=is_rollback)
