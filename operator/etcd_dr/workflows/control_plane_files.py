@@ -21,9 +21,10 @@ from typing import TYPE_CHECKING
 from etcd_dr.config.cluster import ControlPlaneFilesSection
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.nodes.keys import fingerprint_node_files
+from etcd_dr.domain.nodes.keys import certificate_hosts, fingerprint_node_files
 from etcd_dr.domain.platforms import KUBEADM
 from etcd_dr.domain.snapshots.control_plane_files import (
+    LOCAL,
     ControlPlaneFile,
     ControlPlaneFileLimits,
     find_control_plane_file,
@@ -35,6 +36,7 @@ from etcd_dr.domain.snapshots.control_plane_files import (
 from etcd_dr.domain.snapshots.manifest import ControlPlaneFilesFacts, MissingControlPlaneFile
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationResult
+from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import (
     Cancelled,
     ConfigError,
@@ -58,6 +60,7 @@ if TYPE_CHECKING:  # `snapshot save` must not load the node models unless it use
     from etcd_dr.ports.control_plane import ControlPlane, Node
 
 ALL = "all"
+_NEW_MACHINE_HINT = "Reset the node and treat it as a new machine, so that kubeadm issues its certificates. See:"
 _MANIFESTS = "/manifests/"
 _MAX_ARCHIVE_BYTES = 256 << 20  # The archive is held in memory, so the size in the manifest is not trusted.
 
@@ -311,7 +314,23 @@ def _choose_for_node(
             }
         elif not saved_keys.signing_keys & current_keys.verification_keys:
             chosen |= {file.path for file in saved_keys.token_keys}
+    for path in sorted(chosen - set(requested)):
+        _raise_if_from_another_machine(node, saved_files[path], current_contents[path])
     return {path: saved_files[path].name for path in sorted(chosen)}
+
+
+def _raise_if_from_another_machine(node: Node, file: ControlPlaneFile, current_body: bytes) -> None:
+    """Raise UsageError if a certificate from the machine that took the snapshot would replace another node's."""
+    origin, path = parse_name(file.name)
+    saved_hosts = set(certificate_hosts(file.body))
+    current_hosts = set(certificate_hosts(current_body))
+    if origin == LOCAL and node.name not in saved_hosts and saved_hosts - current_hosts and current_hosts - saved_hosts:
+        raise UsageError(
+            f"cannot restore {path} on {node.name}, because the snapshot has only another machine's certificate, which "
+            f"is not valid for {escape_unprintable(', '.join(sorted(current_hosts - saved_hosts)))}",
+            subject="--restore-file",
+            next_step=hint(_NEW_MACHINE_HINT, ShellCommand("etcd-dr docs restore-to-new-machines")),
+        )
 
 
 def _raise_if_only_identity_is_stored(node: Node, files: Sequence[ControlPlaneFile], *, deadline: float) -> None:
@@ -324,10 +343,7 @@ def _raise_if_only_identity_is_stored(node: Node, files: Sequence[ControlPlaneFi
         raise UsageError(
             f"cannot restore the CA on {node.name}, because the snapshot has none of the node's certificates from that CA",
             subject=f"--restore-file {ALL}",
-            next_step=hint(
-                "Reset the node and treat it as a new machine, so that kubeadm issues its certificates. See:",
-                ShellCommand("etcd-dr docs restore-to-new-machines"),
-            ),
+            next_step=hint(_NEW_MACHINE_HINT, ShellCommand("etcd-dr docs restore-to-new-machines")),
         )
 
 
