@@ -12,7 +12,7 @@ from builders.generated_history import CONFIG_MAPS, NAMES, ConfigMapClient, Gene
 from etcd_dr import boltdb
 from etcd_dr.domain.keys.ranges import KeyRange
 from etcd_dr.domain.objects.selector import ObjectSelector
-from etcd_dr.errors import KeyNotFound, NoUsableMember, RevisionAmbiguous, SnapshotNotFound
+from etcd_dr.errors import KeyNotFound, NoUsableMember, RevisionAmbiguous, SnapshotAmbiguous, SnapshotNotFound
 from etcd_dr.ports.etcd import DatabaseHistory
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.history.cluster import ClusterHistory
@@ -22,8 +22,6 @@ from etcd_dr.workflows.keys.search import RangeSearch
 from etcd_dr.workflows.objects.find import ClusterChoice
 from etcd_dr.workflows.objects.search import ObjectSearch
 from fakes.objects import etcd_entry
-
-UNCERTAIN = "may have been restored with a revision bump"
 
 
 class Searches:
@@ -86,10 +84,7 @@ def check_revision(
         assert not is_live
         assert revision not in cluster.backed_up or len(true_states) > 1
         return
-    if any(UNCERTAIN in warning for warning in searches.warnings):
-        assert revision not in cluster.backed_up
-    else:
-        assert state in true_states
+    assert state in true_states
 
 
 @pytest.mark.parametrize("seed", range(8))
@@ -119,16 +114,16 @@ def test_restored_version_is_not_mistaken_for_the_version_at_a_discarded_revisio
 ) -> None:
     """After a restore with a revision bump, the key looks as if it had not changed since the snapshot."""
     cluster = GeneratedHistory(tmp_path, seed=0, steps=0)
-    cluster.put("a")
+    restored = cluster.put("a")
     cluster.take_snapshot(start_recording=is_recorded)
     discarded = cluster.put("a")
     cluster.restore(0, with_bump=True)
 
     with open_searches(cluster) as searches:
-        state = read(searches, discarded, "a")
-
-    if is_recorded:
-        assert [state] == cluster.states[discarded]
-        assert not any(UNCERTAIN in warning for warning in searches.warnings)
-    else:
-        assert any(UNCERTAIN in warning for warning in searches.warnings)
+        if is_recorded:
+            assert [read(searches, discarded, "a")] == cluster.states[discarded]
+        else:
+            with pytest.raises(SnapshotAmbiguous) as raised:
+                read(searches, discarded, "a")
+            assert f"--at-revision {restored}." in raised.value.next_step
+            assert [read(searches, restored, "a")] == cluster.states[restored]

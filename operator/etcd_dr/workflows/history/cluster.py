@@ -23,6 +23,7 @@ from etcd_dr.errors import (
     LocalStorageFull,
     NoUsableMember,
     RevisionUnavailable,
+    SnapshotAmbiguous,
     UsageError,
 )
 from etcd_dr.workflows.history.sources import HistorySource
@@ -73,11 +74,11 @@ class ClusterHistory(Generic[PrimaryT]):
         Compaction keeps the last version of each key, so that source still has the keys that have not changed since.
 
         A restore with a revision bump also makes keys look unchanged, because it discards their later versions. If a
-        source may be from after such a restore, its keys are used only as a last resort, and with a warning.
+        source may be from after such a restore, and no other source has the revision, SnapshotAmbiguous is raised.
 
         Raises RevisionAmbiguous if the store is needed, and a cluster restore has reused the revision.
         """
-        uncertain: list[tuple[str, _StateT]] = []
+        uncertain: list[tuple[str, int]] = []
 
         def try_source(source: PrimaryT | StoredSource) -> _StateT | None:
             try:
@@ -90,7 +91,7 @@ class ClusterHistory(Generic[PrimaryT]):
             if compacted is not None and compacted.last_write <= revision:
                 if compacted.last_write == revision or source.after - revision < MIN_BUMP:
                     return compacted.state
-                uncertain.append((source.describe(), compacted.state))
+                uncertain.append((source.describe(), compacted.last_write))
             self.searched.append(source.describe())
             return None
 
@@ -104,13 +105,13 @@ class ClusterHistory(Generic[PrimaryT]):
                 if (state := try_source(source)) is not None:
                     return state
         if uncertain:
-            description, state = uncertain[0]
-            self.warn(
-                f"no readable source contains revision {revision}. Using the last earlier version in {description}. "
-                "The cluster may have been restored with a revision bump since then. If that restore discarded revision "
-                f"{revision}, a different version may have been current at that revision."
+            description, last_write = uncertain[0]
+            raise SnapshotAmbiguous(
+                f"no readable source contains revision {revision}. The last earlier version in {description} is from "
+                f"revision {last_write}. Either it was still current at revision {revision}, or a restore with a "
+                "revision bump has discarded a later version",
+                next_step=f"To use that version, specify --at-revision {last_write}.",
             )
-            return state
         if not self.is_explicit and self.store is not None:
             self.searched += [source.describe() for source in self.store.newest_first()]
         return None
