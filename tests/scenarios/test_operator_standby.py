@@ -134,7 +134,7 @@ def test_standby_follows_a_store_outage_and_its_end(
     assert status_of(standby)["recoverable"] == "yes-but"
 
 
-def test_vanished_objects_reach_the_standby_and_survive_a_failover(
+def test_number_of_affected_namespaces_reaches_the_standby_and_survives_a_failover(
     env: FakeEnvironment, group: ReplicaGroup, leader: Replica, standby: Replica
 ) -> None:
     leader.scope.update(objects=objects_with_losses(env, NamespaceLoss("shop", (("Secret", 9),), is_gone=True)))
@@ -145,7 +145,7 @@ def test_vanished_objects_reach_the_standby_and_survive_a_failover(
     group.run_for(seconds=TWO_RENEWALS_SECONDS)
 
     assert standby.led_clusters == ["prod"]
-    assert status_of(standby)["vanished"] == expected
+    assert status_of(standby)["vanished"] == expected | {"namespaces": [], "namespace_count": 1}
     assert expected["namespaces"][0]["kinds"] == {"Secret": 9}
 
 
@@ -214,3 +214,9 @@ def test_replica_with_an_unusable_store_leads_only_if_no_other_replica_does(env:
     group.run_for(seconds=60)
 
     assert unusable.led_clusters == ["prod"]
+
+
+def test_lease_contains_no_namespace_names(env: FakeEnvironment, leader: Replica) -> None:
+    leader.scope.update(objects=objects_with_losses(env, NamespaceLoss("payroll", (("Secret", 9),))))
+
+    assert "payroll" not in leader.leadership.exchange.publish("prod")

@@ -21,10 +21,7 @@ from etcd_dr.errors import Failure
 from etcd_dr.hints import truncate_hint
 
 # The Lease is rewritten with every renewal, so the status has to stay small.
-_MAX_NAMESPACES = 20
-_MAX_KINDS = 20
 _MAX_TEXT_LENGTH = 1000
-_MAX_STATUS_BYTES = 32_000
 
 
 class VanishedObjects(BaseModel):
@@ -39,7 +36,7 @@ class VanishedObjects(BaseModel):
     is_shared: bool
     vanished: tuple[NamespaceLoss, ...]
     namespace_count: NonNegativeInt
-    """The number of namespaces that lost objects. `vanished` may list only the most affected namespaces."""
+    """The number of namespaces that lost objects. `vanished` is empty in a status from the Lease."""
 
     @classmethod
     def summarize(cls, objects: SnapshotObjects) -> VanishedObjects:
@@ -52,13 +49,6 @@ class VanishedObjects(BaseModel):
             vanished=objects.vanished,
             namespace_count=len(objects.vanished),
         )
-
-    def truncate(self) -> VanishedObjects:
-        rows = tuple(
-            NamespaceLoss(row.namespace, row.kinds[:_MAX_KINDS], row.is_gone, row.prefix)
-            for row in self.vanished[:_MAX_NAMESPACES]
-        )
-        return self.model_copy(update={"vanished": rows})
 
 
 class RecordedProgress(BaseModel):
@@ -103,20 +93,16 @@ class LeaderStatus(BaseModel):
     recording: RecordedProgress | None = None
 
     def encode(self) -> str:
-        """Encode the status as size-limited JSON."""
+        """Encode the status as size-limited JSON. Names from etcd are omitted, because others can read Leases."""
         failure = self.last_failure
         if failure is not None:
             failure = Failure(
                 failure.code, failure.message[:_MAX_TEXT_LENGTH], truncate_hint(failure.next_step, _MAX_TEXT_LENGTH)
             )
-        objects = self.objects.truncate() if self.objects is not None else None
+        objects = self.objects.model_copy(update={"vanished": ()}) if self.objects is not None else None
         document = self.model_copy(update={"last_failure": failure, "objects": objects}).model_dump()
-        # The names come from etcd and from error messages. A long or badly encoded name must not cause a Lease renewal
-        # to fail.
-        text = json.dumps(document, default=datetime.isoformat)
-        if len(text) > _MAX_STATUS_BYTES:
-            return json.dumps(document | {"objects": None}, default=datetime.isoformat)
-        return text
+        # Unlike pydantic, `json` accepts a badly encoded error message, which must not cause a Lease renewal to fail.
+        return json.dumps(document, default=datetime.isoformat)
 
     @classmethod
     def decode(cls, text: str) -> LeaderStatus | None:
