@@ -18,6 +18,7 @@ from etcd_dr.domain.signatures import START_SIGNING_HINT
 from etcd_dr.domain.snapshots.catalog import Catalog, ClusterMarker
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.mass_deletion import MassDeletion
+from etcd_dr.domain.snapshots.schedule import CronSchedule
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.summary import SnapshotSummary
 from etcd_dr.domain.snapshots.verification import HashKvWitness, VerificationLevel
@@ -41,6 +42,7 @@ class SnapshotFacts:
     marker_failure: Failure | None = None
     interval: timedelta | None = None
     """The longest interval between scheduled snapshots, or None if there is no schedule."""
+    schedule: CronSchedule | None = None
     thresholds: Thresholds = field(default_factory=Thresholds)
     drill_max_age: timedelta | None = None
     objectives: ObjectivesReport | None = None

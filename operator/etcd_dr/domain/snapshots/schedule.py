@@ -18,6 +18,7 @@ import math
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from functools import lru_cache
 from hashlib import sha256
 from itertools import islice, pairwise
 from zoneinfo import ZoneInfo
@@ -30,6 +31,8 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 
 _GAP_SAMPLE_SLOTS = 200
+_HOUR = timedelta(hours=1)
+_HOURS_PER_WEEK = 168
 _INITIAL_RETRY_DELAY = timedelta(minutes=1)
 _MAX_RETRY_DELAY = timedelta(minutes=15)
 _NEVER = datetime.min.replace(tzinfo=UTC)
@@ -70,12 +73,37 @@ class CronSchedule:
         return slot + self.jitter * (int.from_bytes(seed[:8], "big") / 2**64)
 
     def longest_gap(self, timestamp: datetime) -> timedelta:
-        slots = islice(self._slots(timestamp), _GAP_SAMPLE_SLOTS)
-        return max(later - earlier for earlier, later in pairwise(slots))
+        return _longest_gap(self, timestamp.replace(minute=0, second=0, microsecond=0))
+
+    def interval_since(self, taken_at: datetime, *, now: datetime) -> timedelta:
+        """Return the interval by which to divide a snapshot's age to get the number of runs that were due since.
+
+        If the schedule pauses after the snapshot, such as for a weekend, the pause counts as one interval. The result
+        then shrinks after the pause, so that missed runs are noticed as soon as at any other time.
+        """
+        due = self.next_after(taken_at)
+        usual = min(due - self.last_at_or_before(taken_at), self.next_after(due) - due)
+        # Two close runs must still leave time for the jitter and for the snapshot itself.
+        usual = max(usual, min(self.longest_gap(taken_at), max(_HOUR, 4 * self.jitter)))
+        if due - taken_at <= usual:
+            return usual
+        return (max(now, due) - taken_at) / (1 + max(now - due, timedelta(0)) / usual)
 
     def _slots(self, timestamp: datetime) -> Iterator[datetime]:
         local = timestamp.astimezone(ZoneInfo(self.time_zone))
         return (slot.astimezone(UTC) for slot in CronSim(self.fields, local))
+
+
+@lru_cache(maxsize=1024)
+def _longest_gap(schedule: CronSchedule, since: datetime) -> timedelta:
+    slots = list(islice(schedule._slots(since), _GAP_SAMPLE_SLOTS))  # noqa: SLF001 - the cache of a method
+    gaps = [later - earlier for earlier, later in pairwise(slots)]
+    # The sample of a frequent schedule can end before its nights or weekends.
+    for hour in range(_HOURS_PER_WEEK):
+        probe = since + hour * _HOUR
+        if probe > slots[-1] and (slot := schedule.next_after(probe)) - probe >= _HOUR:
+            gaps.append(slot - schedule.last_at_or_before(probe))
+    return max(gaps)
 
 
 @dataclass(frozen=True, slots=True)

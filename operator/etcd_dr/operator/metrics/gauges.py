@@ -223,8 +223,9 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         ),
         GaugeRow(
             "schedule_interval_seconds",
-            lambda state: state.schedule_gap,
-            "Longest interval between scheduled snapshots. Useful for alerting on stale snapshots.",
+            lambda state: state.current_interval,
+            "Interval between scheduled snapshots, for alerting on stale snapshots. It is scaled so that a pause of the "
+            "schedule since the newest verified snapshot, such as a weekend, counts as one interval.",
         ),
         GaugeRow(
             "next_run_timestamp_seconds",

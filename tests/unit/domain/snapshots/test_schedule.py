@@ -209,3 +209,10 @@ def test_triggers_skip_missed_runs() -> None:
 
     assert now < next_times[0] <= now + timedelta(seconds=30)
     assert next_times[1] == datetime(2026, 11, 18, 4, tzinfo=UTC)
+
+
+@pytest.mark.parametrize("day", range(7))
+def test_longest_gap_of_a_frequent_schedule_includes_the_weekend(day: int) -> None:
+    gap = schedule("*/5 * * * 1-5").longest_gap(utc_time(MONDAY) + timedelta(days=day))
+
+    assert gap == timedelta(days=2, minutes=5)

@@ -280,15 +280,23 @@ def evaluate_stale_snapshot(facts: SnapshotFacts | None, now: datetime) -> Findi
     if facts.catalog.timeline.loss is not None:
         # The cluster was bootstrapped again with empty data, so a newer snapshot would not help.
         return None
+    taken_at = facts.newest_verified_taken_at
+    interval = facts.schedule.interval_since(taken_at, now=now) if facts.schedule is not None else facts.interval
     finding = evaluate_age(
-        facts.newest_verified_taken_at,
+        taken_at,
         now=now,
-        interval=facts.interval,
+        interval=interval,
         thresholds=facts.thresholds,
         is_external=facts.uses_external_backups,
     )
     # If the age is unknown, the `snapshot.clock` finding explains why.
-    return None if finding.is_ok or finding.code == "snapshot.clock" else finding
+    if finding.is_ok or finding.code == "snapshot.clock":
+        return None
+    if facts.schedule is None or interval == facts.interval:
+        return finding
+    overdue = format_duration(now - facts.schedule.next_after(taken_at))
+    summary = f"the newest verified snapshot is {format_duration(now - taken_at)} old (the next was due {overdue} ago)"
+    return replace(finding, summary=summary)
 
 
 @rule.store(
