@@ -150,7 +150,9 @@ class CountingLeadership(FakeLeadership):
 
 def test_hanging_upload_blocks_nothing_else(operator: OperatorWithCopies) -> None:
     leadership = CountingLeadership(operator.term)
-    operator.restart(change_log=RECORDING, retention=RetentionSection(keep_last=1), leadership=leadership)
+    operator.restart(
+        change_log=RECORDING, retention=RetentionSection(keep_last=1), copies_keep_last=1, leadership=leadership
+    )
     is_hanging = Event()
     release = Event()
 
