@@ -264,6 +264,7 @@ def initial_cluster_state(target: Target, *, now: datetime, reading_interval: ti
         health_interval=target.health.interval,
         health_timeout=target.health.timeout,
         schedule_gap=schedule_interval(target, now=now),
+        schedule=section.for_cluster(name) if section is not None else None,
         schedule_jitter=section.jitter if section is not None else timedelta(0),
         objectives=objectives_of(target),
         policy=removal_policy(target),

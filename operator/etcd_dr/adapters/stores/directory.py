@@ -17,6 +17,7 @@ with arbitrary names in the store.
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import errno
 import os
 import re
@@ -503,7 +504,9 @@ class DirectoryObjectStore(FileTree):
             for entry in self.walk(f"{_UPLOADS}/{prefix}"):
                 upload = _parse_staging_path(entry.key)
                 if upload is not None:
-                    yield upload
+                    # The writer's clock may be slow, so an upload counts as started at its last write.
+                    started_at = max(upload.started_at or entry.modified_at, entry.modified_at)
+                    yield dataclasses.replace(upload, started_at=started_at)
 
     def abort_unfinished(self, upload: UnfinishedUpload) -> None:
         path = _staging_path(validate_key(upload.key, store=self.url()), upload.token)

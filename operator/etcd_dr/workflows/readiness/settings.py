@@ -118,6 +118,7 @@ class ClusterStoreState:
             marker=self.marker,
             marker_failure=self.marker_failure,
             interval=self.interval,
+            schedule=self.target.schedule.for_cluster(self.catalog.cluster) if self.target.schedule else None,
             thresholds=settings.thresholds,
             drill_max_age=settings.drill_max_age,
             objectives=self.objectives(),

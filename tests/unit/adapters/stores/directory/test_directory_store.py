@@ -159,6 +159,7 @@ def test_lists_and_aborts_the_upload_of_a_crashed_process(store: DirectoryObject
     staging_file = root / ".uploads" / "v1" / "prod" / f"data~{TOKEN}"
     staging_file.parent.mkdir(parents=True)
     staging_file.write_bytes(b"half")
+    os.utime(staging_file, (0, 0))
 
     (upload,) = store.unfinished_uploads("v1/prod/")
     store.abort_unfinished(upload)
