@@ -12,7 +12,7 @@ config:
       store: backups
       schedule: {cron: "@hourly", jitter: 2m}
       change_log: {enabled: true}
-      retention: {keep_hourly: 24, keep_daily: 14, keep_weekly: 8}
+      retention: {keep_within: 2d, keep_daily: 14, keep_weekly: 8}
       drill: {cron: "@daily"}
       # Set `required: true` to fail a snapshot if a file cannot be read.
       control_plane_files: {required: false}

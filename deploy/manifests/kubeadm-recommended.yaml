@@ -68,8 +68,8 @@ data:
       name: prod
       retention:
         keep_daily: 14
-        keep_hourly: 24
         keep_weekly: 8
+        keep_within: 2d
       schedule:
         cron: '@hourly'
         jitter: 2m
@@ -144,7 +144,7 @@ spec:
         helm.sh/chart: etcd-dr-0.1.0
       annotations:
         # The configuration is read only at startup. This checksum replaces the pods when it changes.
-        etcd-dr/config: dc48904577e097d7998a76f9b8d1686df0ab34df374508902adced49d8f9373d
+        etcd-dr/config: 042438191352edf955f8ba05bac028e5d7ed7ecd7f96d5e12f03f2cff336886b
         kubectl.kubernetes.io/default-container: operator
     spec:
       serviceAccountName: etcd-dr
@@ -226,7 +226,7 @@ spec:
               value: /host
             # `helm test` uses this digest to recognize pods of an earlier revision.
             - name: POD_TEMPLATE_DIGEST
-              value: "9d052382d82c4f21"
+              value: "92d1e025719df8e4"
             # `etcd-dr status` uses this name in the command that gives the operator its signing key.
             - name: OPERATOR_SIGNING_SECRET
               value: kube-system/etcd-dr-signing

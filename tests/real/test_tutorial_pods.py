@@ -58,7 +58,8 @@ def workstation(
 ) -> Iterator[Workstation]:
     """A workstation that meets the tutorial's prerequisites."""
     cluster = statefulset.cluster
-    cluster.import_image("cp1", build_from_checkout(tmp_path / "image.tar", name=IMAGE, environ=os.environ))
+    image = build_from_checkout(tmp_path / "image.tar", name=IMAGE, environ=os.environ, etcd=cluster.drill_programs)
+    cluster.import_image("cp1", image)
     with ExternalS3Server(tmp_path / "s3", cluster.network) as store:
         workstation = Workstation(tmp_path / "home", etcd=kube_etcd, store=store, command_prefix=cluster.network.enter)
         workstation.environment["KUBECONFIG"] = str(cluster.kubeconfig())

@@ -51,7 +51,9 @@ class Applications:
         site.kubectl("patch", "cronjob/billing", "--subresource=status", "--type=merge", "-p", json.dumps(last_run))
         site.kubectl("delete", "namespace", "shop", "--wait=false")
         root = site.user(site.machines[0], "root")
-        options = f"--cluster prod --recipient {recipient} {site.signing_option(root)}"
+        options = f"--cluster prod --recipient {recipient}"
+        if (root.home / "signing.key").exists():  # After the README's installation, an unsigned snapshot is rejected.
+            options += " --signing-key signing.key"
         saved = root.succeed(f"{CREDENTIALS}\netcd-dr snapshot save {STORE_FLAG} {options}").stdout
         self._patch_volume(persistentVolumeReclaimPolicy="Retain")
         self._signal_controllers("CONT")

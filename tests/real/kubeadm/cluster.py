@@ -92,6 +92,7 @@ class KubeadmCluster:
         self.machines: dict[str, Machine] = {}
         self._kit = kit
         self._etcd = etcd
+        self.drill_programs = [path for path in (etcd.etcd, etcd.etcdutl) if path is not None]
         self._token = f"{secrets.token_hex(3)}.{secrets.token_hex(8)}"
         self._certificate_key = secrets.token_hex(32)
         programs = [path for path in (etcd.etcd, etcd.etcdctl, etcd.etcdutl) if path is not None]

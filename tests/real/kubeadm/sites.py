@@ -73,15 +73,6 @@ class Site:
         root.succeed(f"{CREDENTIALS}\netcd-dr snapshot save {STORE_FLAG} --cluster prod --recipient {recipient}")
         return root
 
-    def signing_option(self, user: User) -> str:
-        """Return the option that signs a user's manual snapshots, if the installation has created a signing key."""
-        key = self.user(self.machines[0], "root").home / "signing.key"
-        if not key.exists():
-            return ""
-        if key.parent != user.home:
-            user.copy_in(key)
-        return "--signing-key signing.key"
-
     def take_key(self, user: User):
         """Move the key from the machine that created it to a user, and delete that machine's Helm values."""
         root = self.user(self.machines[0], "root")
@@ -157,7 +148,7 @@ class KubeadmSite(Site):
         """Import the image on all nodes except the first, and return root on the first node, with the release files."""
         directory = self.network.directory
         image = directory / f"{RELEASE.name}-image-amd64.tar"
-        build_from_checkout(image, name=RELEASE.image, environ=os.environ)
+        build_from_checkout(image, name=RELEASE.image, environ=os.environ, etcd=self.cluster.drill_programs)
         self.cluster.distribute_image([machine.name for machine in self.machines[1:]], image)
         # The README's bucket is at AWS, so the operator's pod needs the test server's address.
         wrapper = directory / "helm"
