@@ -19,6 +19,7 @@ from etcd_dr.domain.health.report import MemberHealth, MemberRole
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.expectations import Expectations, ReprovisionProblem
 from etcd_dr.domain.objects.inventory import NamespaceLoss, SnapshotObjects
+from etcd_dr.domain.operator.leader_status import LeaderStatus, VanishedObjects
 from etcd_dr.domain.readiness.verdict import IGNORED_CODES
 from etcd_dr.domain.recovery.execution.status import MonitoredRecovery, MonitoredRecoveryState
 from etcd_dr.domain.snapshots.catalog import Catalog, RecoveredSnapshot
@@ -323,6 +324,16 @@ def test_snapshot_with_a_future_timestamp_has_an_unknown_age(client: PageClient)
 def deleted_objects_card(client: PageClient, counts: SnapshotObjects | None) -> str:
     page = prod_page_with(client, objects=counts)
     return page[page.index('<section id="vanished"') : page.index('<section id="points"')]
+
+
+def test_standby_shows_deletions_without_their_names(client: PageClient) -> None:
+    summary = VanishedObjects.summarize(example_object_counts(NamespaceLoss("shop", (("Secret", 1),))))
+    shared = LeaderStatus.decode(LeaderStatus(objects=summary).encode())
+
+    page = prod_page_with(client, objects=None, leader_objects=shared.objects)
+
+    assert "Objects were deleted in 1 namespace between" in page
+    assert "No object counts decreased" not in page
 
 
 def test_deleted_objects_are_shown_with_a_restore_command(client: PageClient) -> None:
