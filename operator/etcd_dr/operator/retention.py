@@ -174,6 +174,7 @@ class StorePruner:
         other_pins = OtherStorePins(
             [store.cancellable(term.cancellation) for store in self._other_stores],
             failures={other.name: other.read_failure for other in scope.state.stores if other.read_failure},
+            settings=scope.target.stores,
         )
         with scope.job("retention", self._store):
             outcome = apply_retention(

@@ -157,7 +157,11 @@ def _prune_stores(
     for name, store in stores.items():
         if name not in failures:
             with continue_on_error(name):
-                pins = OtherStorePins([other for other in archive.per_store if other.name != name], failures=failures)
+                pins = OtherStorePins(
+                    [other for other in archive.per_store if other.name != name],
+                    failures=failures,
+                    settings=(*access.target.stores, *access.target.unselected_stores),
+                )
                 runs[name] = plan_prune(store.archive, store.target, override, pins, pins_from=[combined])
     if not options.dry_run:
         _confirm(invocation, list(runs.values()), yes=options.yes)

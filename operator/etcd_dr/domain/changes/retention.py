@@ -27,7 +27,8 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
 from itertools import groupby
 
-from etcd_dr.domain.changes.change_log import ChangeLog, LogSpan, Segment, SegmentName
+from etcd_dr.domain.changes.change_log import ChangeLog, LogSpan, Segment
+from etcd_dr.domain.changes.merged import contains
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.elapsed import expiry_cutoff
 from etcd_dr.domain.snapshots.revision_bump import revision_of
@@ -175,13 +176,8 @@ def redundant_segments(segments: Iterable[Segment]) -> Iterator[tuple[Segment, S
             if segment.recording_id != span.recording_id or segment in used:
                 continue
             index = bisect_left(end_positions, (segment.name.last, segment.name.until))
-            if index < len(end_positions) and _contains(span.segments[index].name, segment.name):
+            if index < len(end_positions) and contains(span.segments[index].name, segment.name):
                 yield segment, span.segments[index]
-
-
-def _contains(outer: SegmentName, inner: SegmentName) -> bool:
-    contains_revisions = outer.first <= inner.first and inner.last <= outer.last
-    return contains_revisions and outer.since <= inner.since and inner.until <= outer.until
 
 
 def _mismatched_snapshots(retained: RetainedLog, snapshots: Sequence[Snapshot]) -> Iterator[Snapshot]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from etcd_dr.domain.changes.change_log import MAX_HEADER_BYTES, MAX_PAYLOAD_BYTES, Segment
+from etcd_dr.domain.changes.merged import find_merged_parts
 from etcd_dr.domain.changes.retention import redundant_segments, removable_segments
 from etcd_dr.domain.retention.policy import decide_retention
 from etcd_dr.domain.snapshots.catalog import Catalog
@@ -103,7 +104,7 @@ def _wanted_segments(
 ) -> list[Segment]:
     """Return the segments to copy. The changes after the newest snapshot come first, because a recovery needs them."""
     combined = sorted((*offered, *present))
-    wanted = set(offered) - {segment for segment, _ in redundant_segments(combined)}
+    wanted = set(offered) - {segment for segment, _ in redundant_segments(combined)} - find_merged_parts(combined)
     newest = catalog.newest_verified
     if newest is None:
         return sorted(wanted)

@@ -11,7 +11,7 @@ caller raises it after reporting the results.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
@@ -127,8 +127,10 @@ def apply_retention(
             uncertain_ids={*uncertain_snapshot_names(catalog), *rival_ids},
         )
     other_pins = other_pins or OtherStorePins()
+    # A full store does not wait for a copy, because that would stop new backups.
+    awaited = {} if is_full else other_pins.find_awaited(catalog, plan, now=archive.context.clock.now())
     if dry_run:
-        preview = replace(_preview_removals(plan, other_pins), changes=segments)
+        preview = replace(_preview_removals(plan, other_pins, awaited), changes=segments)
         return _prune_undo_records(archive, catalog, policy, preview)
 
     if plan.held:
@@ -137,7 +139,7 @@ def apply_retention(
         _check_for_losses(archive, catalog, plan)
     outcome = RetentionOutcome(plan, (), (), 0, dry_run)
     if plan.removed:
-        outcome = _remove_snapshots(archive, plan, other_pins)
+        outcome = _remove_snapshots(archive, plan, other_pins, awaited)
     if segments or (listed and rules.is_recording):
         pruned = prune_changes(archive, segments, listed)
         outcome = replace(
@@ -208,11 +210,13 @@ def _reason_to_spare(find_pin: Callable[[SnapshotId], str | None], snapshot_id: 
     return "" if store is None else f"protected by a pin in {store}"
 
 
-def _preview_removals(plan: RetentionPlan, other_pins: OtherStorePins) -> RetentionOutcome:
+def _preview_removals(
+    plan: RetentionPlan, other_pins: OtherStorePins, awaited: Mapping[SnapshotId, str]
+) -> RetentionOutcome:
     removed = []
     skipped = []
     for decision in plan.removed:
-        if spared_because := _reason_to_spare(other_pins.find_listed, decision.id):
+        if spared_because := _reason_to_spare(other_pins.find_listed, decision.id) or awaited.get(decision.id):
             skipped.append(UnprunedSnapshot(decision.id, spared_because))
         else:
             removed.append(decision)
@@ -220,7 +224,9 @@ def _preview_removals(plan: RetentionPlan, other_pins: OtherStorePins) -> Retent
     return RetentionOutcome(plan, tuple(removed), tuple(skipped), freed_bytes, dry_run=True, failure=other_pins.error)
 
 
-def _remove_snapshots(archive: Archive, plan: RetentionPlan, other_pins: OtherStorePins) -> RetentionOutcome:
+def _remove_snapshots(
+    archive: Archive, plan: RetentionPlan, other_pins: OtherStorePins, awaited: Mapping[SnapshotId, str]
+) -> RetentionOutcome:
     now = archive.context.clock.now()
     removed: list[RetentionDecision] = []
     skipped: list[UnprunedSnapshot] = []
@@ -228,7 +234,7 @@ def _remove_snapshots(archive: Archive, plan: RetentionPlan, other_pins: OtherSt
     failure = None
     for decision in plan.removed:
         archive.context.raise_if_cancelled()
-        spared_because = _reason_to_spare(other_pins.find_current, decision.id)
+        spared_because = _reason_to_spare(other_pins.find_current, decision.id) or awaited.get(decision.id)
         if not spared_because and is_pinned(archive, decision.id):
             spared_because = _NEWLY_PINNED
         if spared_because:
