@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -149,7 +150,7 @@ def assert_commands_warn(driver: RecoveryDriver, flags: list[str], warning: str,
         assert warning in str(result.document["selection_warnings"]), command
 
 
-def test_quiet_commands_warn_about_an_abandoned_history(
+def test_a_revision_of_an_abandoned_history_needs_a_time(
     driver: RecoveryDriver, recorder: OperatorUnderTest, tmp_path: Path
 ) -> None:
     assert driver.cli("snapshot", "download", "--to", tmp_path / "old.db").status == 0
@@ -158,13 +159,21 @@ def test_quiet_commands_warn_about_an_abandoned_history(
     restart_from_snapshot(tmp_path / "old.db", driver.cluster)
     driver.fill(1)
     wait_for_next_second()
-    driver.take_snapshot()
+    assert driver.cli("snapshot", "save").status == 0
     by_time = ["--at", wait_for_next_second().isoformat()]
 
-    for flags in (by_revision, by_revision + by_time):
-        keys = driver.cli("keys", "list", "--prefix", _PREFIX, *flags, "-q", "-o", "json")
-        assert "abandoned history" in str(keys.document["selection_warnings"])
-    assert "abandoned history" in driver.cli("objects", "show", "cm/a", "-n", "shop", *by_revision, "-q").err
+    for command in (
+        ["keys", "list", "--prefix", _PREFIX],
+        ["objects", "show", "cm/a", "-n", "shop"],
+        ["snapshot", "download", "--to", str(tmp_path / "unused.db")],
+        ["drill", "run"],
+        ["restore", "--allow-data-loss", "--yes"],
+    ):
+        assert driver.cli(*command, *by_revision, "-o", "json").error["code"] == "revision.ambiguous", command
+    rejected = driver.cli("keys", "list", "--prefix", _PREFIX, *by_revision)
+    assert f"{_PREFIX}c" in driver.cli(*shlex.split(re.findall(r"etcd-dr (.+)", rejected.err)[0])).out
+    keys = driver.cli("keys", "list", "--prefix", _PREFIX, *by_revision, *by_time, "-q", "-o", "json")
+    assert "abandoned history" in str(keys.document["selection_warnings"])
     assert "is not available" in driver.cli("objects", "show", "cm/a", "-n", "shop", *by_revision, *by_time).err
     assert_commands_warn(driver, by_revision + by_time, "abandoned history", directory=tmp_path)
 

@@ -125,6 +125,12 @@ def _retire(invocation: Invocation, old: Archive, catalog: Catalog, new: StoreSe
         return
     if has_changed:
         invocation.note(f"note: {old.name} now points to {store_label(new)} as the cluster's current store")
+    signatures = old.store.signatures
+    if not signatures.public_key and (signatures.are_required or catalog.has_unchecked_signatures):
+        invocation.warn(
+            f"the pointer in {old.name} is not signed, so it does not stop a restore from that store. Run this command "
+            "again with --identity FILE, or where the signing key is configured."
+        )
 
 
 def store_argument(section: StoreSection) -> str:

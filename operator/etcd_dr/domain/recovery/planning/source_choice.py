@@ -334,6 +334,8 @@ def _default_snapshot(
         if not rejection:
             if snapshot.signature.status is SignatureStatus.NOT_CHECKED and catalog.unsigned:
                 return _encrypted_or_not(snapshot, catalog.unsigned[-1])
+            if snapshot.signature.is_inferred and catalog.unsigned and catalog.unsigned[-1].order > snapshot.order:
+                return _signed_or_not(snapshot, catalog.unsigned[-1])
             newer = describe_skipped(catalog, after=snapshot)
             catalog_notes = [newer] if newer else []
             if catalog.has_unchecked_signatures:
@@ -377,6 +379,19 @@ def _encrypted_or_not(encrypted: Snapshot, unencrypted: Snapshot) -> SnapshotCho
         ShellCommand(f"etcd-dr restore {encrypted.id}"),
         "If you have disabled encryption, run:",
         ShellCommand("etcd-dr restore --no-encryption"),
+    )
+    return SnapshotChoice(None, (), Preconditions(problem))
+
+
+def _signed_or_not(signed: Snapshot, unsigned: Snapshot) -> SnapshotChoice:
+    """The key file lists no signer, so its owner may never have given the operator a signing key."""
+    problem = hint(
+        f"the newest snapshot, {unsigned.id}, has no trusted signature, unlike earlier ones. Either the operator has no "
+        "signing key, or someone else has written to the store. Nothing was changed",
+        "To restore the last signed snapshot, run:",
+        ShellCommand(f"etcd-dr restore {signed.id}"),
+        "If the newest snapshot is yours, run:",
+        ShellCommand(f"etcd-dr restore {unsigned.id} --trust-unsigned {unsigned.id}"),
     )
     return SnapshotChoice(None, (), Preconditions(problem))
 
