@@ -121,7 +121,7 @@ bench: $(VENV_STAMP) tools ## Run the benchmarks against etcdctl, etcdutl and ot
 	done
 
 # REGISTRY is the part of the image name before `/etcd-dr`. SIGN_KEY is the SSH key that signs the checksums.
-REGISTRY ?= ghcr.io/etcd-dr
+REGISTRY ?= registry.invalid/etcd-dr
 SIGN_KEY ?=
 
 release: $(VENV_STAMP) tools ## Build the release in dist/ and sign it with SIGN_KEY=FILE (requires Go; see docs/development/releasing.md)

@@ -57,7 +57,9 @@ _FILES = {
 def main() -> int:
     parser = argparse.ArgumentParser(prog="tools.image_archive", description="Build the container image as a tar file.")
     parser.add_argument("dist", type=Path, metavar="DIST", help="the output directory")
-    parser.add_argument("--registry", default="ghcr.io/etcd-dr", help="the registry to which the image will be pushed")
+    parser.add_argument(
+        "--registry", default="registry.invalid/etcd-dr", help="the registry to which the image will be pushed"
+    )
     options = parser.parse_args()
     try:
         build(options.dist, os.environ, name=f"{options.registry}/etcd-dr:{__version__}")

@@ -94,7 +94,7 @@ gh release create v{release.version} --target {release.commit} --title {release.
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """A release's version, commit and target registry (such as ghcr.io/etcd-dr)."""
+    """A release's version, commit and target registry (such as registry.invalid/etcd-dr)."""
 
     version: str
     commit: str
@@ -279,7 +279,9 @@ def sign(dist: Path, key: Path) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="make release", description="Build the release artifacts in dist/.")
     parser.add_argument(
-        "--registry", default="ghcr.io/etcd-dr", help="the registry to which the image and the chart will be pushed"
+        "--registry",
+        default="registry.invalid/etcd-dr",
+        help="the registry to which the image and the chart will be pushed",
     )
     parser.add_argument(
         "--sign-key", type=lambda path: Path(path).expanduser().absolute(), help="the SSH key that signs the checksums"

@@ -179,7 +179,9 @@ def test_replaces_a_member_that_has_only_a_wal(tmp_path: Path) -> None:
     cluster.node("cp3").directories[f"{talos.DATA_DIRECTORY}/member/snap"] = ()
 
     assert cluster.run(shape.plan(cluster)).state is RecoveryState.FINISHED
-    assert list(tmp_path.rglob(f"{ADDRESSES['cp3']}/wal/*.wal"))
+    [copy] = tmp_path.rglob(f"{ADDRESSES['cp3']}.tar.age")
+    with tarfile.open(fileobj=BytesIO(decrypt(copy.read_bytes(), ALICE))) as archive:
+        assert any(name.endswith(".wal") for name in archive.getnames())
 
 
 def test_waits_for_partitioned_members_without_changing_them(tmp_path: Path) -> None:

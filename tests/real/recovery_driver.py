@@ -29,6 +29,7 @@ from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.local.nodes import open_local
 from etcd_dr.adapters.processes import etcd_data_dir_matcher, find_process
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
+from etcd_dr.config.store_keys import StoreKeys
 from etcd_dr.config.stores.directory import DirectorySection
 from etcd_dr.domain.cluster import MemberStatus, format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
@@ -42,6 +43,7 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.etcd import EtcdMember
 from etcd_dr.ports.object_store import ObjectStore
+from etcd_dr.wiring.stores import make_signatures
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 from etcd_dr.workflows.journal.store import OnEntry, StoreJournal
 from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
@@ -112,6 +114,10 @@ class RecoveryDriver(LocalNodes):
         return revision
 
     def take_snapshot(self) -> Snapshot:
+        """Take a snapshot, which is signed if the CLI has started a signed store with the same identity."""
+        store = self.snapshots.store
+        keys = StoreKeys(identity_files=(self.snapshots.identity_file,))
+        store.signatures = make_signatures(keys, self.snapshots.context.events, store, prefix=LAYOUT.prefix)
         return self.snapshots.take().snapshot
 
     def start(self, *names: str) -> None:

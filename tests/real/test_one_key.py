@@ -148,6 +148,16 @@ def test_operator_that_has_lost_its_key_reports_it_with_a_command_that_fixes_it(
     assert signed.restore() == "unsigned"
 
 
+def test_signed_snapshot_is_not_deleted_without_a_key(signed):
+    first = signed.save("first")
+    signed.save("second")
+
+    signed.run("snapshot", "delete", first, "--yes", status=77)
+    signed.run("snapshot", "delete", first, "--identity", signed.key, "--yes")
+
+    assert signed.findings(signed.operator) == {}
+
+
 def test_recovery_does_not_make_an_unsigned_operator_untrusted(unsigned):
     unsigned.save("first")
     assert unsigned.restore() == "first"
@@ -162,6 +172,10 @@ def test_first_snapshot_with_an_identity_starts_a_signed_store(unsigned):
     unsigned.save("stranger", by_operator=False)
 
     assert unsigned.trusted_ids() == {genuine}
+    unsigned.nodes.wipe(unsigned.cluster.members[0].name)
+    result = unsigned.run("restore", "--identity", unsigned.key, "--yes", status=None)
+    assert result.status != 0
+    assert "--trust-unsigned" in result.err
 
 
 def test_unencrypted_snapshot_does_not_displace_encrypted_ones(unsigned):
@@ -222,6 +236,60 @@ def test_key_rotation_moves_the_signatures_to_the_new_key(signed):
     signed.save("stranger", "--signing-key", leaked, by_operator=False)
 
     assert signed.trusted_ids() == {old, new, newest}
+
+
+def test_repeated_command_signs_nothing_that_the_operator_rejects(signed):
+    genuine = signed.save("owner")
+    signed.save("stranger", by_operator=False)
+    segment = signed.directory / "store" / "v1" / "prod" / "changes" / genuine / "forged"
+    segment.parent.mkdir(parents=True)
+    segment.write_text('{"version":1}\n')
+
+    signed.run("snapshot", "sign", "--all", "--identity", signed.key, "--operator-key", signed.operator_key, "--yes")
+
+    assert signed.trusted_ids() == {genuine}
+    assert segment.read_text() == '{"version":1}\n'
+
+
+def test_start_of_signing_covers_other_clusters_with_the_same_key(unsigned):
+    unsigned.save("owner")
+    unsigned.nodes.document["clusters"][0]["name"] = "events"
+    unsigned.nodes.write()
+    other = unsigned.save("events", by_operator=False)
+    unsigned.nodes.document["clusters"][0]["name"] = "prod"
+    unsigned.nodes.write()
+
+    unsigned.start_signing()
+
+    assert unsigned.trusted_ids("--cluster", "events", "--store", unsigned.directory / "store") == {other}
+
+
+def test_file_in_the_store_is_not_offered_instead_of_signed_snapshots(signed):
+    store = signed.directory / "store"
+    signed.save("owner")
+    signed.write("stranger")
+    signed.run("snapshot", "save", store / "etcd-snapshot.db")
+    signed.nodes.wipe(signed.cluster.members[0].name)
+
+    as_argument = signed.run("restore", store, "--identity", signed.key, "--yes", status=None)
+    shutil.rmtree(store / "v1")
+    emptied = signed.run("restore", "--identity", signed.key, "--yes", status=None)
+
+    assert "this is a store of etcd-dr" in as_argument.err
+    assert "Your key requires signed snapshots" in emptied.err
+
+
+def test_quorum_is_rebuilt_without_any_key(fresh_cluster, tmp_path):
+    site = Site(fresh_cluster(size=3), tmp_path, signs=True)
+    saved = site.save("owner")
+    del site.nodes.document["encryption"]
+    site.nodes.write()
+    site.nodes.wipe(*(member.name for member in site.cluster.members[1:]))
+
+    site.nodes.recover()
+
+    assert site.read() == "owner"
+    assert [folder.name for folder in tmp_path.glob("store/v1/prod/snapshots/*")] == [saved]
 
 
 def test_second_person_adds_a_key_without_the_first(signed):

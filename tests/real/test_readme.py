@@ -41,7 +41,7 @@ pytestmark = [
 ]
 
 _COMMAND = Path(sys.prefix) / "bin" / "etcd-dr"
-_RELEASE = Release(__version__, commit="", committed_at=0, registry="ghcr.io/etcd-dr")
+_RELEASE = Release(__version__, commit="", committed_at=0, registry="registry.invalid/etcd-dr")
 # This API server is older than the chart requires and has no controllers, so the rendered manifests are applied
 # directly. `-a` tells the chart that the list of APIs is complete, and lacks those of the Prometheus operator.
 _HELM = """\

@@ -29,7 +29,7 @@ class Workstation:
         self.home = home
         self._command_prefix = command_prefix
         (home / "bin").mkdir(parents=True)
-        make_chart(Release(__version__, commit="", committed_at=0, registry="ghcr.io/etcd-dr"), home)
+        make_chart(Release(__version__, commit="", committed_at=0, registry="registry.invalid/etcd-dr"), home)
         store.make_bucket(BUCKET)
         self.environment = {
             "HOME": str(home),

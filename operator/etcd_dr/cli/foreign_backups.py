@@ -37,6 +37,12 @@ def describe_foreign_backups(target: Target, store: ObjectStore, context: Contex
             location = BackupBucket(store, section.prefix, cleanup, tools, max_files=_MAX_FILES)
             argument = section.url_with_settings(location.name)
         for newest in islice(find_backups(location, dependencies=tools), 1):
+            if store.signatures.are_required:
+                return (
+                    "Your key requires signed snapshots, but the store has none. Either this is the wrong store, or "
+                    f"someone has deleted them. The store has {escape_unprintable(location.name_of(newest.name))}, but "
+                    "anyone with write access could have put that file there."
+                )
             return hint(
                 f"The store has no snapshots of etcd-dr, but it has backups of another tool. The newest is "
                 f"{escape_unprintable(location.name_of(newest.name))} ({format_timestamp(newest.file.taken_at)}, "

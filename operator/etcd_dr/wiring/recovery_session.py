@@ -108,6 +108,7 @@ class ConfiguredRecoverySession(RecoverySession):
             workloads=_open_workload_api,
             has_store=self.stores is not None,
             no_store_writes=self.no_store_writes,
+            skips_snapshots=self.skips_snapshots,
             limits=platform.recovery_limits(target),
             unselected_stores=self.unselected_stores,
             confirm_manual_step=confirm_manual_step,

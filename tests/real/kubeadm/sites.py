@@ -25,7 +25,7 @@ from tools.image_archive import build_from_checkout
 from tools.kubeadm import KubeadmAssets
 from tools.release import Release, make_chart
 
-RELEASE = Release(__version__, commit="", committed_at=0, registry="ghcr.io/etcd-dr")
+RELEASE = Release(__version__, commit="", committed_at=0, registry="registry.invalid/etcd-dr")
 CREDENTIALS = RESTORE.splitlines()[0]
 STORE_FLAG = "--store 's3://company-backups?region=eu-central-1'"
 VERIFIED_LEVELS = ("consistent", "restorable")

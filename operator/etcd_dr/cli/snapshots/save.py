@@ -373,13 +373,17 @@ def _result_page(
         yield hint_block(invocation.hints.complete(warning), label="warning: ")
 
 
-def _signed_if_new(access: ClusterAccess) -> ClusterAccess:
+def _signed_if_new(invocation: Invocation, access: ClusterAccess) -> ClusterAccess:
     """Sign the first snapshot in a store with the identity, so that the identity rejects later forgeries."""
     target = access.target
     if not target.encryption.identity_files or target.trust is not None or target.copies:
         return access
     with suppress(StoreDenied):  # The credentials may allow only this cluster's folder.
         if not access.store.signatures.public_key and not find_clusters(access.store, prefix=access.layout.prefix):
+            invocation.note(
+                "note: this store is new, so your identity signs its snapshots. Every later writer needs the identity "
+                "or an operator key. See `etcd-dr docs sign-snapshots`."
+            )
             return replace(access, archive=with_keys(access.archive, replace(target.store_keys, starts_signing=True)))
     return access
 
@@ -391,7 +395,7 @@ def _open_destination(
     if file is None:
         target_with_members(invocation).require_own_snapshots()
         with open_cluster(invocation, context, by_members=by_members, all_stores=True) as access:
-            yield _SaveDestination(_signed_if_new(access))
+            yield _SaveDestination(_signed_if_new(invocation, access))
         return
     if invocation.options.recipient or invocation.options.recipients_file:
         raise UsageError(

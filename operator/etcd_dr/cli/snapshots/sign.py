@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from datetime import datetime
+from functools import partial
 
 import click
 
@@ -58,6 +59,7 @@ from etcd_dr.workflows.snapshots.sign import (
     attest_snapshot,
     check_for_signing,
     check_signer,
+    describe_records,
     find_lost,
     find_removed,
     find_unsigned,
@@ -152,11 +154,16 @@ def sign(
         by = whoami()
         with suggest_other_stores(access.archive, [store.name for store in access.target.copies]):
             snapshots, signed_before, removed = _select_snapshots(
-                invocation, access, snapshot_ids or (), by=by, accepts_lost=start is not None
+                invocation, access, snapshot_ids or (), by=by, start=start
             )
+        check = (
+            partial(check_for_signing, dependencies=ports)
+            if start is None
+            else partial(describe_records, archive=access.archive)
+        )
         examined: list[SigningCandidate] = []
         for snapshot in snapshots:
-            examined.append(check_for_signing(snapshot, dependencies=ports, reads_data=start is None))
+            examined.append(check(snapshot))
             if yes and not dry_run and not examined[-1].problem:
                 attest_snapshot(examined[-1], by=by, archive=access.archive)
         intact = [result for result in examined if not result.problem]
@@ -172,7 +179,7 @@ def sign(
                     attest_snapshot(result, by=by, archive=access.archive)
             for record in removed:
                 write_removal_record(access.archive, record)
-        conclusion = start.finish() if start is not None and not dry_run else ""
+        conclusion = start.finish(by=by) if start is not None and not dry_run else ""
         syncs = []
         if all_stores.archive.copies and not dry_run:
             syncs = _copy_signatures(invocation, all_stores, everything=everything)
@@ -252,7 +259,7 @@ def _confirmation_text(intact: int, removed: int, start: SigningStart | None) ->
 
 
 def _select_snapshots(
-    invocation: Invocation, access: ClusterAccess, ids: Sequence[str], *, by: str, accepts_lost: bool
+    invocation: Invocation, access: ClusterAccess, ids: Sequence[str], *, by: str, start: SigningStart | None
 ) -> tuple[Sequence[Snapshot], Sequence[Snapshot], Sequence[RemovedSnapshot]]:
     """Select the snapshots to sign.
 
@@ -260,9 +267,11 @@ def _select_snapshots(
     """
     archive = access.archive
     catalog = read_catalog(archive)
+    if start is not None:
+        lost = find_lost(archive, catalog, by=by) if start.accepts_lost_snapshots else ()
+        return list(filter(start.is_genuine, find_unsigned(archive, catalog))), (), lost
     if not ids:
-        removed = find_lost(archive, catalog, by=by) if accepts_lost else find_removed(archive, catalog, by=by)
-        return find_unsigned(archive, catalog), (), removed
+        return find_unsigned(archive, catalog), (), find_removed(archive, catalog, by=by)
 
     selected: dict[SnapshotId, Snapshot] = {}
     for text in ids:

@@ -43,8 +43,8 @@ _SAVE = ShellCommand("etcd-dr snapshot save")
 _SAVE_HINT = hint("Take a snapshot:", _SAVE)
 _DRILL_HINT = hint("Run a drill on a machine that has the private key:", ShellCommand("etcd-dr drill run"))
 _SIGN_HINT = hint(
-    "Set trust.signing_key wherever snapshots are taken. If the existing snapshots are yours, sign them on a "
-    "machine that has the signing key:",
+    "Give the operator its signing key. See `etcd-dr docs sign-snapshots`. If the existing snapshots are yours, sign "
+    "them with --identity FILE, or on a machine that has the signing key:",
     ShellCommand("etcd-dr snapshot sign --all"),
 )
 EXTERNAL_TOOL_HINT = hint(

@@ -39,11 +39,13 @@ class RecipientOption:
 class RecipientChoice:
     """The recipients that are safe whichever option is right. If there are `options`, the user should choose one.
 
-    `is_unencrypted` is set if new data needs no encryption, because the stored snapshots have none.
+    `is_unencrypted` is set if new data needs no encryption, because the stored snapshots have none. `is_skipped` is set
+    if no recipient is known, and a recovery continues without saving snapshots.
     """
 
     recipients: tuple[str, ...] = ()
     is_unencrypted: bool = False
+    is_skipped: bool = False
     reason: str = ""
     options: tuple[RecipientOption, ...] = ()
 
@@ -121,7 +123,8 @@ def choose_recipients(
     if all(recipient in known or is_confirmed(recipient) for recipient in stored.recipients):
         return RecipientChoice(stored.recipients)
     unknown = format_recipients(set(stored.recipients) - known)
-    return _ask(f"snapshot {newest.id} is encrypted to {unknown}, but has no trusted signature", stored, trusted)
+    doubt = "has no trusted signature" if own_keys else "a signature cannot be checked without --identity"
+    return _ask(f"snapshot {newest.id} is encrypted to {unknown}, but {doubt}", stored, trusted)
 
 
 def _is_signed(snapshot: Snapshot) -> bool:

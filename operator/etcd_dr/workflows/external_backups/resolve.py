@@ -188,6 +188,8 @@ class _Resolver:
         files = location.files
         if len(files) == 1 and location.name_of(files[0].name) == location.name:  # The URL of an object
             return ResolvedBackup(location.source(files[0].name))
+        if any(file.name.startswith("v1/") and is_native_file(file.name) for file in files):
+            raise _native_store_error(location.name)  # Any other file in a store is unsigned, and may be planted.
         candidates = find_candidates(files)
         if len(candidates) == 1 and _identify(location, candidates[0], self.dependencies) in _POSSIBLE_BACKUPS:
             source = location.source(candidates[0].name)
@@ -305,6 +307,14 @@ def _has_keys(database: Path) -> bool:
     return False
 
 
+def _native_store_error(name: str) -> FileUnreadable:
+    return FileUnreadable(
+        "this is a store of etcd-dr, and not a backup of another tool",
+        subject=name,
+        next_step=f"Specify it with --store {shlex.quote(name)}.",
+    )
+
+
 def _no_intact_backup_error(survey: _Survey, failed: Sequence[_Rejection]) -> EtcdDrError:
     name = survey.location.name
     if failed:
@@ -316,11 +326,7 @@ def _no_intact_backup_error(survey: _Survey, failed: Sequence[_Rejection]) -> Et
             )
         return error
     if any(is_native_file(file.name) for file in survey.location.files):
-        return FileUnreadable(
-            "this is a store of etcd-dr, and not a backup of another tool",
-            subject=name,
-            next_step=f"Specify it with --store {shlex.quote(name)}.",
-        )
+        return _native_store_error(name)
     return FileUnreadable(
         f"found no etcd snapshot and no data directory among {format_count(len(survey.location.files), 'file')}",
         subject=name,

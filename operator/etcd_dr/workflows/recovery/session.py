@@ -251,7 +251,7 @@ class RecoverySession(ABC):
     def check_encryption(self, plan: Plan) -> None:
         """Check in advance that the snapshots taken during the recovery can be encrypted."""
         choice = self.recipient_choice(plan)
-        if not self.takes_snapshot(plan) or (choice is not None and choice.options):
+        if not self.takes_snapshot(plan) or (choice is not None and (choice.options or choice.is_skipped)):
             return  # The user chooses the recipients when the plan runs.
         tools = self._with_recipients_for(plan).toolset()
         ensure_configured(tools.encoder)
@@ -289,6 +289,14 @@ class RecoverySession(ABC):
 
     def choose_recipients(self, option: RecipientOption) -> None:
         self._recipient_choices[self.target.encryption.identity_files] = RecipientChoice.of(option)
+
+    def skip_snapshots(self, choice: RecipientChoice) -> None:
+        self._recipient_choices[self.target.encryption.identity_files] = RecipientChoice(is_skipped=True)
+        self.warn(f"this recovery saves no snapshot: {choice.problem}. Take a snapshot afterward.")
+
+    @property
+    def skips_snapshots(self) -> bool:
+        return self._recipient_choices.get(self.target.encryption.identity_files, RecipientChoice()).is_skipped
 
     def for_plan(self, plan: Plan) -> Self:
         """Return the session with which to run or resume a plan."""

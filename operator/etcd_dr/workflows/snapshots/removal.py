@@ -29,6 +29,7 @@ from datetime import datetime, timedelta
 from itertools import chain
 
 from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.signatures import SignedRecord
 from etcd_dr.domain.snapshots.catalog import Catalog, CheckedRemoval, PastVerification, RemovedSnapshot
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, Manifest
 from etcd_dr.domain.snapshots.pin import Pin
@@ -268,6 +269,8 @@ def delete_objects(archive: Archive, removal: RemovedSnapshot, *, spares_pinned:
     manifest_key = archive.layout.manifest(snapshot_id)
     data_key = archive.layout.data(snapshot_id)
     manifest = _read_manifest(archive, manifest_key)
+    if SignedRecord.of(manifest or b"").signature or archive.layout.attestation(snapshot_id) in object_sizes:
+        _require_key(archive, snapshot_id)
     has_space = write_removal_record(archive, removal)
 
     def raise_if_pinned() -> None:
@@ -296,6 +299,18 @@ def delete_objects(archive: Archive, removal: RemovedSnapshot, *, spares_pinned:
     if not has_space:
         write_removal_record(archive, removal, is_last_try=True)
     return SnapshotDeletion(snapshot_id, sum(object_sizes.values()))
+
+
+def _require_key(archive: Archive, snapshot_id: SnapshotId) -> None:
+    """A machine without any key cannot tell which snapshots a restore accepts, and could delete the last of them."""
+    signatures = archive.store.signatures
+    if not signatures.are_required and not signatures.public_key:
+        raise StoreDenied(
+            "cannot delete a signed snapshot without a signing key, because it would be reported as missing",
+            subject=str(snapshot_id),
+            next_step="Specify your key with --identity FILE or --signing-key FILE. For the operator, see "
+            "`etcd-dr docs runbooks/signatures`.",
+        )
 
 
 def find_lock(store: ObjectStore, keys: list[str], *, now: datetime) -> DeletionLock | None:

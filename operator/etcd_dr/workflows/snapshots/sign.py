@@ -114,24 +114,24 @@ def _unsigned_removal(archive: Archive, name: str, *, by: str) -> RemovedSnapsho
     return build_minimal_removal_record(archive, snapshot_id, by=by, reason="deleted before signatures were required")
 
 
-def check_for_signing(
-    snapshot: Snapshot, *, dependencies: VerifyDependencies, reads_data: bool = True
-) -> SigningCandidate:
+def check_for_signing(snapshot: Snapshot, *, dependencies: VerifyDependencies) -> SigningCandidate:
     """Verify a snapshot before signing it. Without a decryption key, check only the ciphertext.
-
-    If `reads_data` is false, the stored verification results are accepted. Every later read still checks the data
-    against the digest in the manifest.
 
     Raises LocalStorageFull, ConfigError or Cancelled.
     """
+    candidate = describe_records(snapshot, dependencies.archive)
+    if candidate.problem:
+        return candidate
+    outcome = verify_snapshot(snapshot, up_to=VerificationLevel.INTACT, dependencies=dependencies, record=False)
+    return SigningCandidate(snapshot, candidate.records, outcome, _problem(outcome))
+
+
+def describe_records(snapshot: Snapshot, archive: Archive) -> SigningCandidate:
+    """Prepare a signature without reading the data. Every later read checks it against the manifest's digest."""
     try:
-        records = _digest_records(snapshot, dependencies.archive)
+        return SigningCandidate(snapshot, _digest_records(snapshot, archive))
     except (StoreError, ManifestInvalid) as error:
         return SigningCandidate(snapshot, problem=str(error))
-    if not reads_data:
-        return SigningCandidate(snapshot, records)
-    outcome = verify_snapshot(snapshot, up_to=VerificationLevel.INTACT, dependencies=dependencies, record=False)
-    return SigningCandidate(snapshot, records, outcome, _problem(outcome))
 
 
 def _digest_records(snapshot: Snapshot, archive: Archive) -> Mapping[str, Digest]:

@@ -14,14 +14,15 @@ from etcd_dr.domain.changes.change_log import MAX_HEADER_BYTES, MAX_PAYLOAD_BYTE
 from etcd_dr.domain.signatures import SignatureStatus, SignedRecord
 from etcd_dr.domain.snapshots.catalog import NewestSnapshots
 from etcd_dr.errors import ManifestInvalid, ObjectMissing
+from etcd_dr.ports.signatures import Signatures
 from etcd_dr.workflows.archive import Archive, ParallelReader, read_unreferenced_snapshots
 from etcd_dr.workflows.snapshots.recoveries import is_last_entry
 
 _MAX_OBJECT_BYTES = 2 * MAX_PAYLOAD_BYTES
 
 
-def find_unsigned_records(archive: Archive) -> list[str]:
-    """Return the keys of the objects that start with a record that is unsigned or has another signer."""
+def find_unsigned_records(archive: Archive, previous: Signatures) -> list[str]:
+    """Return the keys of the objects whose record has no trusted signature, but was acceptable to `previous`."""
     reader = ParallelReader(archive.store)
 
     def is_unsigned(key: str) -> bool:
@@ -30,18 +31,18 @@ def find_unsigned_records(archive: Archive) -> list[str]:
             line = reader.read_start(key, max_bytes=limit_bytes).partition(b"\n")[0]
         except ObjectMissing:
             return False
-        return _can_be_signed(archive, key, line)
+        return _can_be_signed(archive, key, line, previous)
 
     keys = list(_record_keys(archive))
     return [key for key, is_needed in zip(keys, reader.read_all(is_unsigned, keys), strict=True) if is_needed]
 
 
-def sign_record(archive: Archive, key: str) -> None:
+def sign_record(archive: Archive, key: str, previous: Signatures) -> None:
     """Store an object again, with a signature on its first line. Raises StoreError."""
     store = archive.store
     with suppress(ObjectMissing):  # The operator merges and prunes segments.
         line, separator, payload = store.get(key, limit_bytes=_MAX_OBJECT_BYTES).partition(b"\n")
-        if _can_be_signed(archive, key, line):
+        if _can_be_signed(archive, key, line, previous):
             signed = store.signatures.sign(SignedRecord.of(line).body, record_path=archive.layout.signing_path(key))
             store.put(key, signed + separator + payload, if_absent=False)
 
@@ -52,9 +53,12 @@ def mark_store_as_signed(archive: Archive) -> None:
     archive.write(archive.layout.newest, newest)
 
 
-def _can_be_signed(archive: Archive, key: str, line: bytes) -> bool:
-    check = archive.store.signatures.verify(SignedRecord.of(line), record_path=archive.layout.signing_path(key))
-    return line.endswith(b"}") and check.status in (SignatureStatus.UNSIGNED, SignatureStatus.UNTRUSTED)
+def _can_be_signed(archive: Archive, key: str, line: bytes, previous: Signatures) -> bool:
+    record = SignedRecord.of(line)
+    path = archive.layout.signing_path(key)
+    status = archive.store.signatures.verify(record, record_path=path).status
+    is_unsigned = status in (SignatureStatus.UNSIGNED, SignatureStatus.UNTRUSTED)
+    return line.endswith(b"}") and is_unsigned and previous.verify(record, record_path=path).is_acceptable
 
 
 def _record_keys(archive: Archive) -> Iterator[str]:

@@ -28,6 +28,9 @@ def settle_recipients(
     if request.is_interactive:
         session.choose_recipients(ask(choice))
         return
+    if _can_skip_snapshots(session, plan) and request.yes:
+        session.skip_snapshots(choice)
+        return
     if request.yes:
         with checks.attempt(_CHECK):
             raise choice.error(request.command)
@@ -53,5 +56,12 @@ def settle_recipients_to_resume(
         session.choose_recipients(ask(choice))
     elif choice.recipients:
         session.warn(f"new snapshots are encrypted only to {format_recipients(choice.recipients)}: {choice.reason}.")
+    elif _can_skip_snapshots(session, position.plan):
+        session.skip_snapshots(choice)
     else:
         raise choice.error(command)
+
+
+def _can_skip_snapshots(session: RecoverySession, plan: Plan) -> bool:
+    """A recovery that needs no key must not wait for one, unless a snapshot is to preserve the data that it replaces."""
+    return not session.target.encryption.identity_files and plan.safety_snapshot_step is None

@@ -464,6 +464,8 @@ def take_fresh_snapshot(step: steps.TakeSnapshot, execution: RecoveryExecution) 
     archive = execution.ports.shared_archive
     if archive is None:
         return dict(_SKIPPED_WITHOUT_STORE)
+    if execution.ports.skips_snapshots:
+        return {"skipped": "no recipient (public key) is known"}
     labels = {"recovery": execution.recovery_id}
     if step.cluster_id:  # The plan is about to replace this cluster.
         labels[SAFETY_LABEL] = "true"

@@ -173,6 +173,7 @@ class RecoveryPorts:
     on_wait: Callable[[str], None] = lambda _: None
     has_store: bool = True
     no_store_writes: bool = False
+    skips_snapshots: bool = False
     limits: RecoveryLimits = field(default_factory=RecoveryLimits)
     unselected_stores: tuple[Archive, ...] = ()
     warn: Callable[[str], None] = lambda _: None

@@ -68,7 +68,9 @@ def _check_can_save(execution: RecoveryExecution) -> Finding:
     if archive is None:
         reason = "the store may belong to another cluster" if execution.plan.is_store_foreign else "writes are disabled"
         return skipped_check("journal", f"the recovery does not write to the store, because {reason}")
-    if not any(isinstance(step, steps.TakeSnapshot) for step in execution.plan.steps):
+    if execution.ports.skips_snapshots or not any(
+        isinstance(step, steps.TakeSnapshot) for step in execution.plan.steps
+    ):
         return skipped_check("journal", "the recovery tests its write access when it acquires the recovery lock")
     try:
         ensure_configured(tools.encoder)  # Load the keys once for all stores.
