@@ -264,6 +264,15 @@ def test_start_of_signing_covers_other_clusters_with_the_same_key(unsigned):
     assert unsigned.trusted_ids("--cluster", "events", "--store", unsigned.directory / "store") == {other}
 
 
+def test_command_signs_what_was_stored_before_the_operator_got_its_key(signed):
+    earlier = signed.save("earlier", by_operator=False)
+    later = signed.save("later")
+
+    signed.run("snapshot", "sign", "--all", "--identity", signed.key, "--operator-key", signed.operator_key, "--yes")
+
+    assert signed.trusted_ids() == {earlier, later}
+
+
 def test_file_in_the_store_is_not_offered_instead_of_signed_snapshots(signed):
     store = signed.directory / "store"
     signed.save("owner")

@@ -269,7 +269,14 @@ def _select_snapshots(
     catalog = read_catalog(archive)
     if start is not None:
         lost = find_lost(archive, catalog, by=by) if start.accepts_lost_snapshots else ()
-        return list(filter(start.is_genuine, find_unsigned(archive, catalog))), (), lost
+        unsigned = list(find_unsigned(archive, catalog))
+        genuine = list(filter(start.is_genuine, unsigned))
+        if skipped := len(unsigned) - len(genuine):
+            invocation.warn(
+                f"skipping {format_count(skipped, 'unsigned snapshot')} from after the operator started to sign. To "
+                "sign a snapshot that you recognize, specify its ID instead of --all"
+            )
+        return genuine, (), lost
     if not ids:
         return find_unsigned(archive, catalog), (), find_removed(archive, catalog, by=by)
 

@@ -43,7 +43,12 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.clusters import find_clusters
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.sign import attest_snapshot, describe_records, find_unsigned
-from etcd_dr.workflows.snapshots.sign_records import find_unsigned_records, mark_store_as_signed, sign_record
+from etcd_dr.workflows.snapshots.sign_records import (
+    EarlierTrust,
+    find_unsigned_records,
+    mark_store_as_signed,
+    sign_record,
+)
 
 
 class SigningStart:
@@ -77,11 +82,9 @@ class SigningStart:
         body = self._location.read()
         self._key_text = _build_operator_key(body, derived, in_use, location=str(self._location))
         self._trusted_keys = list(parse_key_file(self._key_text.encode(), Path()).listed_keys)
-        # If the operator has a key, whatever that key does not trust may be forged.
         previous = TrustSection(signers=tuple(parse_key_file(body, Path()).listed_keys))
         previous_archive = with_keys(access.archive, StoreKeys(previous))
-        self._previous = previous_archive.store.signatures
-        self._genuine_ids = {snapshot.id for snapshot in read_catalog(previous_archive).trusted}
+        self._earlier = EarlierTrust.of(previous_archive.without_copies)
         is_first = not body and not any(file.requires_signatures for file in self._files)
         other_clusters = _find_other_clusters(previous_archive, identities) if is_first else []
         # The operator key alone determines what is signed and trusted here, as it will in the operator.
@@ -90,17 +93,17 @@ class SigningStart:
         self.access = replace(access, archive=with_keys(access.archive, StoreKeys(trust)))
         self._other_clusters = other_clusters
         self._records = [
-            (archive, find_unsigned_records(archive, self._previous))
+            (archive, find_unsigned_records(archive, self._earlier))
             for archive in (*self.access.archive.per_store, *other_clusters)
         ]
 
     @property
     def accepts_lost_snapshots(self) -> bool:
         """Whether the operator has had no key, so that it may have pruned snapshots without a signed record."""
-        return not self._previous.are_required
+        return self._earlier.signed_since is None
 
     def is_genuine(self, snapshot: Snapshot) -> bool:
-        return snapshot.id in self._genuine_ids
+        return self._earlier.allows_snapshot(self.access.archive, snapshot)
 
     @property
     def description(self) -> str:
@@ -138,6 +141,7 @@ class SigningStart:
         return hint(
             f"Also signed {self._other_work}." if self._other_work else None,
             f"Wrote the signing key to {self._location}. The operator uses it within two minutes.",
+            "If the operator's process is older than this release of etcd-dr, restart it now.",
             "Replace your other copies of the key file, because it now lists the signer. If a cluster in another store "
             "uses this key, run this command for that cluster too.",
         )
@@ -146,7 +150,7 @@ class SigningStart:
         denied = []
         for key in keys:
             try:
-                sign_record(archive, key, self._previous)
+                sign_record(archive, key, self._earlier)
             except StoreDenied:
                 denied.append(key)
         if denied:

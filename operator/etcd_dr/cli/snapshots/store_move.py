@@ -54,7 +54,9 @@ def record_move_after_copy(
         old_catalog = _read(old)
         new_catalog = _read(new)
         # Without a configuration, only a later snapshot shows that the cluster uses the destination.
-        if target is not None or _has_later_snapshot(new_catalog, than=old_catalog):
+        if target is not None or (
+            _has_later_snapshot(new_catalog, than=old_catalog) and not _is_copy(old, old_catalog, of=new)
+        ):
             _retire(invocation, old, old_catalog, section)
 
 
@@ -108,6 +110,13 @@ def _has_later_snapshot(catalog: Catalog, *, than: Catalog) -> bool:
     if catalog.newest is None or than.newest is None or catalog.newest.id in known_ids:
         return False
     return catalog.newest.order > than.newest.order
+
+
+def _is_copy(archive: Archive, catalog: Catalog, *, of: Archive) -> bool:
+    """Return whether the other store had the newest snapshot first, as when data is copied back from an offsite copy."""
+    snapshot_id = catalog.all_snapshots[-1].id
+    own, other = (store.store.head(store.layout.manifest(snapshot_id)).modified_at for store in (archive, of))
+    return other < own
 
 
 def _retire(invocation: Invocation, old: Archive, catalog: Catalog, new: StoreSection) -> None:

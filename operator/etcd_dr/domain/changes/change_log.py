@@ -316,6 +316,8 @@ class ChangeLog:
     """
 
     spans: tuple[LogSpan, ...] = ()
+    unsigned_until: datetime | None = None
+    """The end of the newest segment, if that segment is ignored because it has no trusted signature."""
 
     @classmethod
     def of(cls, segments: Iterable[Segment]) -> ChangeLog:

@@ -32,7 +32,7 @@ _DOCUMENT_SUFFIXES = (".yaml", ".yml", ".json", ".kubeconfig")
 _KUBECONFIG = re.compile(
     rf"{KUBERNETES_DIRECTORY}/(admin|super-admin|controller-manager|scheduler|kubelet)\.conf|.*\.kubeconfig"
 )
-_ETCD_SETTINGS = ("/etc/etcd.env", "/etc/default/etcd")
+_ETCD_SETTINGS = ("/etc/etcd.env", "/etc/default/etcd", "/etc/sysconfig/etcd", "/etc/etcd.conf")
 _ETCD_UNIT = re.compile(r"/etc/systemd/system/etcd\.service(\.d/[^/]+\.conf)?")
 _STARTS_ETCD = re.compile(rb"ExecStart\s*=\s*(/(bin|usr|opt)(/\w[\w.-]*)*/etcd)?\s*")
 _HOST_SETTINGS = re.compile(

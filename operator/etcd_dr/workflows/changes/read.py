@@ -72,7 +72,13 @@ _UNREADABLE = CachedSignatureCheck(0, datetime.min.replace(tzinfo=UTC), is_signe
 
 
 def read_change_log(archive: Archive) -> ChangeLog:
-    return ChangeLog.of(list_changes(archive))
+    if archive.copies:
+        return ChangeLog.of(list_changes(archive))
+    listed = _list_entries(archive, None)
+    trusted = _trusted_segments(archive, listed)
+    until = max((segment.name.until for _, segment in listed), default=None)
+    is_trusted = any(segment.name.until == until for segment in trusted)
+    return replace(ChangeLog.of(trusted), unsigned_until=None if is_trusted else until)
 
 
 def read_change_log_if_present(archive: Archive) -> ChangeLog | None:

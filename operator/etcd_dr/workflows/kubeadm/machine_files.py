@@ -41,7 +41,9 @@ def read_files_without_donor(step: CheckMachines, execution: RecoveryExecution) 
     """Return the stored files. The user may have put an EncryptionConfiguration or static pods on the first machine."""
     files = read_stored_files(execution)
     selection, shared = shared_files(files)
-    admit_stored_files(execution, step.first_node, shared)
+    # Each member's environment file is generated later, at the path of the stored one.
+    environment_files = selection.etcd_service.environment_files if selection.etcd_service is not None else ()
+    admit_stored_files(execution, step.first_node, {**shared, **{p: files[p] for p in environment_files if p in files}})
     warn_of_unsigned_pods(execution, selection.other_manifests)
     check_own_files(step.first_node, [path for path in selection.identity if path in shared], shared, execution)
     path = selection.encryption_config or USUAL_ENCRYPTION_CONFIG

@@ -32,7 +32,7 @@ from etcd_dr.domain.snapshots.evaluation import hidden_warnings
 from etcd_dr.domain.snapshots.mass_deletion import MassDeletionThresholds, find_unacknowledged_deletion
 from etcd_dr.domain.snapshots.timeline import ACCEPT_HINT
 from etcd_dr.domain.stored_membership import RoleEvidence
-from etcd_dr.domain.text import format_count
+from etcd_dr.domain.text import format_count, format_timestamp
 from etcd_dr.hints import ShellCommand, hint
 
 
@@ -113,6 +113,11 @@ def _log_notes(inputs: AssessmentInput) -> Iterator[str]:
         )
     if inputs.log.value is None or inputs.catalog.value is None:
         return
+    if (until := inputs.log.value.unsigned_until) is not None:
+        yield (
+            f"ignoring the end of the change log (until {format_timestamp(until)}), which has no trusted signature. "
+            "If the operator had no signing key, see `etcd-dr docs runbooks/signatures` to recover those writes"
+        )
     if windows := inputs.log.value.recovery_windows(inputs.catalog.value.snapshots):
         overall_window = replace(windows[-1], since=windows[0].since)
         gaps = f" (with {format_count(len(windows) - 1, 'gap')})" if len(windows) > 1 else ""

@@ -523,6 +523,8 @@ def _hidden_data_problems(assessment: Assessment, *, has_backup: bool) -> Iterat
                 hint(
                     f"recovery {last[1]} moved member data aside and was probably interrupted. The cluster does not "
                     "appear to have run since that recovery",
+                    "If it ran without your key, its records are unsigned and do not count. Check whether it finished:",
+                    ShellCommand(f"etcd-dr recover status {last[1]}"),
                     "To continue that recovery, run:",
                     ShellCommand(f"etcd-dr recover resume {last[1]}"),
                     "To move the old data back instead, run:",

@@ -28,7 +28,7 @@ def settle_recipients(
     if request.is_interactive:
         session.choose_recipients(ask(choice))
         return
-    if _can_skip_snapshots(session, plan) and request.yes:
+    if _can_skip_snapshots(session, plan, choice) and request.yes:
         session.skip_snapshots(choice)
         return
     if request.yes:
@@ -56,12 +56,16 @@ def settle_recipients_to_resume(
         session.choose_recipients(ask(choice))
     elif choice.recipients:
         session.warn(f"new snapshots are encrypted only to {format_recipients(choice.recipients)}: {choice.reason}.")
-    elif _can_skip_snapshots(session, position.plan):
+    elif _can_skip_snapshots(session, position.plan, choice):
         session.skip_snapshots(choice)
     else:
         raise choice.error(command)
 
 
-def _can_skip_snapshots(session: RecoverySession, plan: Plan) -> bool:
-    """A recovery that needs no key must not wait for one, unless a snapshot is to preserve the data that it replaces."""
-    return not session.target.encryption.identity_files and plan.safety_snapshot_step is None
+def _can_skip_snapshots(session: RecoverySession, plan: Plan, choice: RecipientChoice) -> bool:
+    """A recovery must not wait for a snapshot, unless the snapshot preserves the data that the recovery replaces.
+
+    An identity that is not a certain recipient may be retired, and the local copies would be encrypted to it.
+    """
+    may_be_retired = bool(session.target.encryption.identity_files) and not choice.recipients
+    return plan.safety_snapshot_step is None and not may_be_retired
