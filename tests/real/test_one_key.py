@@ -68,7 +68,7 @@ class Site:
         return {reason["code"]: reason["next_step"] for reason in document["reasons"] if "signature" in reason["code"]}
 
     def start_signing(self):
-        [command] = hint_commands(self.findings(self.operator)["signature.off"])
+        [command] = hint_commands(self.findings(self.operator)["signature.not_asked"])
         self.run(*shlex.split(command.replace("/PATH/TO/etcd-dr.key", str(self.key)))[1:], "--yes")
 
     def trusted_ids(self, *flags):

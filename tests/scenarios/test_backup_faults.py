@@ -68,7 +68,7 @@ def assert_reported(
     assert {finding.code: finding.severity for finding in status.health.findings} == health
     assert (status.severity is Severity.OK) is not bool(findings or readiness)
     assert_fits_one_screen(screen)
-    assert screen.count("  code: ") - screen.count("  code: signature.off") == bool(findings or readiness), screen
+    assert screen.count("  code: ") - screen.count("  code: signature.not_asked") == bool(findings or readiness), screen
     assert all(code in commands.status_screen(verbose=True) for code in findings & readiness)
 
 

@@ -95,8 +95,8 @@ def test_reports_complete_gaps_but_counts_only_the_time_within_the_month() -> No
     env.store.calls.clear()
     build_report(env, Month(2026, 9))
     operations = [operation for operation, _ in env.store.calls]
-    assert set(operations) == {"list", "list_folders", "get"}
-    assert operations.count("get") < 200
+    assert set(operations) == {"list", "list_folders", "get", "head"}
+    assert operations.count("get") < 205
 
 
 def test_reports_every_drill_of_a_snapshot() -> None:

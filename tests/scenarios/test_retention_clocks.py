@@ -85,6 +85,14 @@ def test_time_counts_even_if_only_the_newest_snapshot_shows_the_schedule(main: M
     assert len(main.ids) == 1
 
 
+def test_days_expire_if_the_schedule_pauses_at_night(main: MemoryStore) -> None:
+    for _ in range(14):
+        save_hourly(main, 3, keep_last=2, keep_daily=3)
+        jump(main, timedelta(hours=21))
+
+    assert len(main.ids) <= 6
+
+
 def test_jump_keeps_the_change_log_and_undo_records(main: MemoryStore) -> None:
     changes = ChangeLogSection(enabled=True)
     base = main.save()

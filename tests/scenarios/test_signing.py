@@ -80,7 +80,7 @@ def test_keygen_writes_a_key_pair_and_never_overwrites_either_file(cli: CommandL
     ("settings", "missing"),
     [
         pytest.param("", "anyone with write access to the store can forge a snapshot", id="no settings"),
-        pytest.param("signing_key: ours", "trust.signers is empty", id="no signers"),
+        pytest.param("signing_key: ours", "no signer is trusted", id="no signers"),
         pytest.param("signers_files: [ours.pub]", "scheduled snapshots are not signed", id="no signing key"),
         pytest.param(
             "signers_files: [theirs.pub], signing_key: ours",
@@ -247,7 +247,7 @@ def test_sign_requires_a_signing_key_and_exactly_one_selection(cli: CommandLine,
     for arguments, error in (((), UsageError), ((ID_PREFIXES[0], "--all"), UsageError), (("--all",), ConfigError)):
         result = cli("snapshot", "sign", *arguments, "--yes")
         assert result.status == error.exit_status
-        assert ("etcd-dr config keygen --signing" in result.err) == (error is ConfigError)
+        assert ("--identity FILE" in result.err) == (error is ConfigError)
 
 
 def test_keygen_works_before_the_configuration_file_exists(tmp_path: Path) -> None:

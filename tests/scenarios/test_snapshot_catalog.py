@@ -30,8 +30,10 @@ def store_all(env: FakeEnvironment, snapshots: list[Snapshot]) -> list[Snapshot]
 
 
 def pop_request_counts(env: FakeEnvironment) -> Counter[str]:
-    """Return the number of store requests by operation, and reset the counts."""
-    counts = Counter(operation for operation, _ in env.store.calls)
+    """Return the number of store requests by operation, and reset the counts. `moved.json` and `newest.json` are ignored."""
+    counts = Counter(
+        operation for operation, key in env.store.calls if not key.endswith(("/moved.json", "/newest.json"))
+    )
     env.store.calls.clear()
     return counts
 
@@ -294,7 +296,7 @@ def test_verifications_embedded_in_the_manifest_are_only_a_cache(env: FakeEnviro
 
     [listed] = env.catalog.snapshots
     assert listed.is_verified
-    assert [object_key for operation, object_key in env.store.calls if operation == "get"] == [key]
+    assert [name for operation, name in env.store.calls if operation == "get" and "/snapshots/" in name] == [key]
 
     copies = {name: {"version": 1, "level": "notarised"} for name in listed.manifest.verifications_at_commit}
     env.store.add_object(key, canonical_json(listed.manifest.replace(verifications_at_commit=copies)))

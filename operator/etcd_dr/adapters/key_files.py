@@ -35,7 +35,7 @@ _SIGNER_COMMENT = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class KeyFile:
+class SignerFile:
     """The content of a key file that concerns signatures."""
 
     path: Path
@@ -54,19 +54,19 @@ class KeyFile:
         return tuple(Signer(key, self.path.name) for key in dict.fromkeys(keys))
 
 
-def read_key_file(path: Path) -> KeyFile:
+def read_key_file(path: Path) -> SignerFile:
     try:
         return parse_key_file(read_input_file(path, limit_bytes=_MAX_FILE_BYTES), path)
     except OSError:
-        return KeyFile(path)
+        return SignerFile(path)
 
 
-def parse_key_file(body: bytes, path: Path) -> KeyFile:
+def parse_key_file(body: bytes, path: Path) -> SignerFile:
     decoded = decode_key_file(body)
     # For a signing key, `decode_key_file` returns only the key.
     text = as_utf8(body).decode(errors="replace") if "PRIVATE KEY-----" in decoded else decoded
     entries = find_identity_entries(decoded)
-    return KeyFile(
+    return SignerFile(
         path,
         requires_signatures=_COMMENT_LABEL in text,
         listed_keys={f"{kind} {key}": recipient for kind, key, recipient in _SIGNER_COMMENT.findall(text)},
@@ -101,7 +101,7 @@ def format_operator_key(key: Ed25519SigningKey, recipients_by_key: Mapping[str, 
     return key.private_text + format_signer_comments(lines)
 
 
-def add_signer_comments(file: KeyFile, public_keys: Sequence[str]) -> bool:
+def add_signer_comments(file: SignerFile, public_keys: Sequence[str]) -> bool:
     """Append the missing signer comments to an identity file, and return whether the file now lists all the keys.
 
     The existing content is never rewritten, because the file may be the only copy of the identity.

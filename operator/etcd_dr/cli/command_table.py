@@ -24,10 +24,11 @@ class Uses(Flag):
     """The command rejects --insecure-skip-tls-verify, because it must authenticate the cluster before modifying it."""
 
 
-_CATALOG = Uses.CONFIG | Uses.STORE | Uses.IDENTITY
-"""The identity also signs records and checks signatures."""
+_CATALOG = Uses.CONFIG | Uses.STORE
 _CLUSTER = _CATALOG | Uses.NODES
-_PLANNING = _CLUSTER | Uses.RECIPIENTS | Uses.MACHINE_CONFIGS
+_KEYS = Uses.RECIPIENTS | Uses.IDENTITY
+"""Some commands have both keys only to pass them on, as `keys list` does when it suggests `keys restore`."""
+_PLANNING = _CLUSTER | _KEYS | Uses.MACHINE_CONFIGS
 _RECOVERY = _PLANNING | Uses.VERIFIED_TLS
 
 
@@ -52,14 +53,16 @@ COMMANDS = {
         "snapshots.listing:list_snapshots", "List the snapshots in the store, newest first.", _CATALOG
     ),
     "snapshot show": Entry("snapshots.show:show", "Show the details of a snapshot.", _CATALOG),
-    "snapshot status": Entry("snapshots.status:status", "Check a database file and print its statistics.", _CLUSTER),
-    "snapshot verify": Entry("snapshots.verify:verify", "Verify a stored snapshot.", _CLUSTER),
+    "snapshot status": Entry(
+        "snapshots.status:status", "Check a database file and print its statistics.", _CLUSTER | Uses.IDENTITY
+    ),
+    "snapshot verify": Entry("snapshots.verify:verify", "Verify a stored snapshot.", _CLUSTER | Uses.IDENTITY),
     "snapshot sign": Entry("snapshots.sign:sign", "Sign snapshots that have no trusted signature.", _CATALOG),
-    "snapshot download": Entry("snapshots.fetch:fetch", "Download a snapshot as a plain database file.", _CATALOG),
+    "snapshot download": Entry(
+        "snapshots.fetch:fetch", "Download a snapshot as a plain database file.", _CATALOG | Uses.IDENTITY
+    ),
     "snapshot import": Entry(
-        "snapshots.import_files:import_",
-        "Import snapshots from other tools into the store.",
-        _CLUSTER | Uses.RECIPIENTS,
+        "snapshots.import_files:import_", "Import snapshots from other tools into the store.", _CLUSTER | _KEYS
     ),
     "snapshot copy": Entry("snapshots.copy:copy", "Copy backups to another store.", _CATALOG),
     "snapshot pin": Entry("snapshots.pins:pin", "Protect a snapshot from deletion.", _CATALOG),
@@ -85,50 +88,48 @@ COMMANDS = {
     "recover unblock-pods": Entry("pods.block_pods:release", "Release the hold on a StatefulSet.", _CLUSTER),
     "objects": Entry("groups:objects", "Inspect and restore individual Kubernetes objects."),
     "objects list": Entry(
-        "objects.listing:list_objects", "List the objects in a snapshot, or deleted objects.", _CLUSTER
+        "objects.listing:list_objects", "List the objects in a snapshot, or deleted objects.", _CLUSTER | Uses.IDENTITY
     ),
-    "objects show": Entry("objects.show:show", "Print an object from a snapshot.", _CLUSTER),
-    "objects diff": Entry("objects.show:diff", "Compare objects in a snapshot with the live cluster.", _CLUSTER),
-    "objects history": Entry("objects.show:history", "List the available versions of an object.", _CLUSTER),
-    "objects restore": Entry("objects.restore:restore", "Restore deleted or modified objects.", _CLUSTER),
+    "objects show": Entry("objects.show:show", "Print an object from a snapshot.", _CLUSTER | Uses.IDENTITY),
+    "objects diff": Entry(
+        "objects.show:diff", "Compare objects in a snapshot with the live cluster.", _CLUSTER | Uses.IDENTITY
+    ),
+    "objects history": Entry(
+        "objects.show:history", "List the available versions of an object.", _CLUSTER | Uses.IDENTITY
+    ),
+    "objects restore": Entry(
+        "objects.restore:restore", "Restore deleted or modified objects.", _CLUSTER | Uses.IDENTITY
+    ),
     "keys": Entry("groups:keys", "Inspect and restore etcd keys by prefix."),
-    "keys list": Entry(
-        "keys.listing:list_keys", "List the keys under a prefix, or deleted keys.", _CLUSTER | Uses.RECIPIENTS
-    ),
-    "keys get": Entry(
-        "keys.get:get_key", "Print the value that a key had at a point in time.", _CLUSTER | Uses.RECIPIENTS
-    ),
-    "keys history": Entry(
-        "keys.history:show_history", "List the available versions of a key.", _CLUSTER | Uses.RECIPIENTS
-    ),
+    "keys list": Entry("keys.listing:list_keys", "List the keys under a prefix, or deleted keys.", _CLUSTER | _KEYS),
+    "keys get": Entry("keys.get:get_key", "Print the value that a key had at a point in time.", _CLUSTER | _KEYS),
+    "keys history": Entry("keys.history:show_history", "List the available versions of a key.", _CLUSTER | _KEYS),
     "keys diff": Entry(
-        "keys.diff:diff_keys", "Compare keys at a point in time with the running cluster.", _CLUSTER | Uses.RECIPIENTS
+        "keys.diff:diff_keys", "Compare keys at a point in time with the running cluster.", _CLUSTER | _KEYS
     ),
     "keys restore": Entry(
-        "keys.restore:restore_keys",
-        "Restore deleted or changed keys in the running cluster.",
-        _CLUSTER | Uses.RECIPIENTS,
+        "keys.restore:restore_keys", "Restore deleted or changed keys in the running cluster.", _CLUSTER | _KEYS
     ),
-    "keys undo": Entry(
-        "keys.undo:undo_restore", "Revert the changes of an earlier `keys restore`.", _CLUSTER | Uses.RECIPIENTS
-    ),
+    "keys undo": Entry("keys.undo:undo_restore", "Revert the changes of an earlier `keys restore`.", _CLUSTER | _KEYS),
     "drill": Entry("groups:drill", "Test that snapshots can be restored."),
-    "drill run": Entry("snapshots.drill:run_drill", "Restore a snapshot to a temporary etcd instance.", _CLUSTER),
+    "drill run": Entry(
+        "snapshots.drill:run_drill", "Restore a snapshot to a temporary etcd instance.", _CLUSTER | Uses.IDENTITY
+    ),
     "drill list": Entry("snapshots.drill:list_drills", "List the drill results in the store, newest first.", _CATALOG),
     "upgrade": Entry("groups:upgrade", "Check, test and monitor an etcd upgrade."),
     "upgrade check": Entry(
-        "upgrades.check:check", "Check for problems that would break an etcd upgrade.", _CLUSTER | Uses.RECIPIENTS
+        "upgrades.check:check", "Check for problems that would break an etcd upgrade.", _CLUSTER | _KEYS
     ),
     "upgrade test": Entry(
         "upgrades.rehearsal:rehearse",
         "Test the target etcd version on an isolated copy of a member.",
-        _CLUSTER,
+        _CLUSTER | Uses.IDENTITY,
     ),
     "upgrade status": Entry("upgrades.status:status", "Show the progress of an etcd upgrade.", _CLUSTER),
     "upgrade rollback-plan": Entry("upgrades.status:back", "Show how to roll back an etcd upgrade.", _CLUSTER),
     "recover kit": Entry("groups:kit", "Create and test a break-glass kit."),
     "recover kit create": Entry("kit:create", "Create a break-glass kit for a cluster.", _CLUSTER | Uses.RECIPIENTS),
-    "recover kit check": Entry("kit:check", "Test a break-glass kit.", _CLUSTER),
+    "recover kit check": Entry("kit:check", "Test a break-glass kit.", _CLUSTER | Uses.IDENTITY),
     "operator request": Entry("groups:request", "Request a snapshot or a drill from the operator."),
     "operator request snapshot": Entry("request:snapshot", "Request a snapshot from the operator.", _CLUSTER),
     "operator request drill": Entry("request:drill", "Request a drill from the operator.", _CLUSTER),
@@ -140,11 +141,17 @@ COMMANDS = {
     "config check": Entry("config:check", "Validate the configuration and summarize it.", Uses.CONFIG),
     "config show": Entry("config:show", "Show each setting and its source.", Uses.CONFIG),
     "config systemd-unit": Entry("systemd_unit:unit", "Print a systemd unit that runs the operator.", Uses.CONFIG),
-    "status": Entry("status:status", "Check etcd, the backups, and whether you could recover now.", _CLUSTER),
+    "status": Entry(
+        "status:status", "Check etcd, the backups, and whether you could recover now.", _CLUSTER | Uses.IDENTITY
+    ),
     "status health": Entry("health:health", "Check the health of the members, quorum and snapshots.", _CLUSTER),
-    "status readiness": Entry("readiness:readiness", "Check whether the cluster could be recovered now.", _CLUSTER),
+    "status readiness": Entry(
+        "readiness:readiness", "Check whether the cluster could be recovered now.", _CLUSTER | Uses.IDENTITY
+    ),
     "status objectives": Entry("readiness:objectives", "Check whether the cluster meets its RPO and RTO.", _CLUSTER),
-    "snapshot verify-external": Entry("backup_monitoring:watch", "Verify backups created by other tools.", _CLUSTER),
+    "snapshot verify-external": Entry(
+        "backup_monitoring:watch", "Verify backups created by other tools.", _CLUSTER | Uses.IDENTITY
+    ),
     "status report": Entry("monthly_report:report", "Write a signed monthly backup report for each cluster.", _CLUSTER),
     "members": Entry("members:members", "List the etcd members, or defragment them.", _CLUSTER),
     "members defragment": Entry("defragment:defragment", "Defragment the members to free disk space.", _CLUSTER),

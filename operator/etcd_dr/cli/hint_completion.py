@@ -70,6 +70,8 @@ class HintCompleter:
     """Whether a file or the environment may supply settings. If not, a required option gets a placeholder."""
     lacks_identity: bool = False
     """Whether the backups are known to be encrypted, and no identity is specified or configured."""
+    may_sign_with_identity: bool = True
+    """Whether every command with a store gets the identity, because it also signs records and checks signatures."""
     backup: SpecifiedBackup | None = None
 
     def without_store(self) -> HintCompleter:
@@ -158,7 +160,7 @@ class HintCompleter:
             yield from self.format_options("recipient", "recipients_file")
             if self.global_options.get("no_encryption"):
                 yield "--no-encryption"
-        if Uses.IDENTITY in uses:
+        if Uses.IDENTITY in uses or self.may_sign_with_identity:
             yield from self.format_options("identity")
         if Uses.MACHINE_CONFIGS in uses:
             yield from self.format_options("machine_config")

@@ -115,19 +115,31 @@ class OperatorHints:
         if " --operator-secret " in command:  # The key file must stay out of the pod.
             is_complete = " --store " in command
             return (
-                command if is_complete else HintCompleter(_reader_options(target, location)).complete_command(command)
+                command
+                if is_complete
+                else _completer(target, _reader_options(target, location)).complete_command(command)
             )
         needs_operator = _OPERATOR_COMMAND.match(command) or _CONFIGURED_STORE_OPTION.search(command)
         if not needs_operator or not command.startswith("etcd-dr "):
-            return HintCompleter(_reader_options(target, location)).complete_command(command)
+            return _completer(target, _reader_options(target, location)).complete_command(command)
         if not location.deployment:
             return HintCompleter({"config": location.config_file, "cluster": cluster}).complete_command(command)
         can_run_in_pod = platform_cli(target.platform).can_run_in_pod(command)
         if not can_run_in_pod or _RESCUE_OPTION.search(command) or not self._is_pod_reachable(cluster):
-            return HintCompleter(_writer_options(command, target, location)).complete_command(command)
+            return _completer(target, _writer_options(command, target, location)).complete_command(command)
         namespace, _, name = location.deployment.partition("/")
         kubectl = shlex.join(["kubectl", "-n", namespace, "exec", "-it", f"deployment/{name}", "--"])
         return f"{kubectl} {HintCompleter({'cluster': cluster}).complete_command(command)}"
+
+
+def _completer(target: Target, options: Mapping[str, Any]) -> HintCompleter:
+    return HintCompleter(options, may_sign_with_identity=_has_operator_key(target))
+
+
+def _has_operator_key(target: Target) -> bool:
+    """Return whether the signing key is derived from an identity, which can then replace it."""
+    key_file = target.store_keys.signing_key
+    return key_file is not None and read_key_file(key_file).requires_signatures
 
 
 def _reader_options(target: Target, location: OperatorLocation, *, needs_settings: bool = False) -> dict[str, Any]:
@@ -177,6 +189,6 @@ def _writer_options(command: str, target: Target, location: OperatorLocation) ->
         options["recipients_file"] = list(map(location.path_for_reader, target.encryption.recipients_files))
     # A rescue must not wait for a key that may exist only in a Secret. An operator key follows from the identity.
     key_file = target.trust.signing_key if target.trust is not None else None
-    if key_file is not None and not _RESCUE_OPTION.search(command) and not read_key_file(key_file).requires_signatures:
+    if key_file is not None and not _RESCUE_OPTION.search(command) and not _has_operator_key(target):
         options["signing_key"] = location.path_for_reader(key_file)
     return options

@@ -168,7 +168,7 @@ def _urgent_problems(problems: Sequence[Problem], status: ClusterOverview) -> li
     if faults := [problem for problem in warnings if not problem.can_wait and problem.cause.code not in deferred]:
         return faults
     # This is only a note, so that an upgrade does not change the exit status.
-    unsigned = [problem for problem in problems if problem.cause.code == "signature.off"]
+    unsigned = [problem for problem in problems if problem.cause.code == "signature.not_asked"]
     if warnings:
         return [*warnings[: _MAX_WARNINGS_THAT_CAN_WAIT - len(unsigned)], *unsigned]
     # No other note affects the exit status.

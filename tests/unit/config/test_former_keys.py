@@ -315,4 +315,5 @@ def test_configuration_from_the_released_manual_gives_the_same_settings(source: 
     result = cli("config", "show", "-o", "json", environment=sample.get("environment"))
 
     settings = json.loads(result.out.replace(str(tmp_path), "DIRECTORY"))["settings"]
-    assert {setting["key"]: setting["value"] for setting in settings} == sample["settings"]
+    expected = {key: "(redacted)" if key.endswith(".url") else value for key, value in sample["settings"].items()}
+    assert {setting["key"]: setting["value"] for setting in settings} == expected

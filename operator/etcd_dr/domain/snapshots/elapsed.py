@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
+from itertools import pairwise
 
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.ancestry import Ancestry
@@ -31,6 +32,12 @@ def longest_counted_interval(snapshots: Sequence[Snapshot]) -> timedelta:
     ancestry = recent[-1].summary.ancestry if recent else None
     if ancestry is not None and ancestry.parent is not None:
         intervals.setdefault(ancestry.parent, timedelta(seconds=ancestry.parent_interval_seconds))
+    # Pruning removes the first snapshot after a nightly pause, but the offsets of the others still show the pause.
+    offsets = clock_offsets(snapshots)
+    for older, newer in pairwise(recent):
+        if (parent := newer.summary.ancestry and newer.summary.ancestry.parent) and parent not in intervals:
+            pause = offsets[newer.summary.id] - offsets[older.summary.id]
+            intervals[newer.summary.id] = max(intervals[newer.summary.id], pause)
     longest = sorted(intervals.values())
     return max(_ALWAYS_COUNTED, longest[-2] * _TOLERANCE) if len(longest) > 1 else _ALWAYS_COUNTED
 

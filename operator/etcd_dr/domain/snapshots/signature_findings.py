@@ -25,7 +25,9 @@ def evaluate_signatures(catalog: Catalog, signing_advice: str = START_SIGNING_HI
     if its data no longer exists.
     """
     if catalog.newest is not None and catalog.newest.signature.status is SignatureStatus.NOT_CHECKED:
-        return tuple(_check_without_signers(catalog, catalog.newest, signing_advice))
+        return worst_first(
+            [*_check_vanished(catalog), *_check_without_signers(catalog, catalog.newest, signing_advice)]
+        )
     return worst_first([*_check_vanished(catalog), *_check_rejected_signatures(catalog), *_check_unsigned(catalog)])
 
 

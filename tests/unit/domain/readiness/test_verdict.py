@@ -387,7 +387,7 @@ def test_notes_do_not_affect_the_verdict(facts: ReadinessFacts, notes: list[str]
     readiness = evaluate_readiness(facts)
 
     assert readiness.verdict is ReadinessVerdict.YES
-    assert [reason.code for reason in readiness.reasons if reason.code != "signature.off"] == notes
+    assert [reason.code for reason in readiness.reasons if reason.code != "signature.not_asked"] == notes
     assert all(reason.severity is Severity.INFO for reason in readiness.reasons)
 
 

@@ -794,13 +794,13 @@ def verification_level(facts: ReadinessFacts, source: Snapshot) -> Iterator[Rule
 
 @rule.readiness(
     FindingCode(
-        "signature.not_asked",
+        "signature.unchecked",
         "info",
         "The snapshots are signed, but the command trusts no signer, so it does not check who wrote a snapshot.",
         "Specify your key with `--identity`. See `etcd-dr docs sign-snapshots`.",
     ),
     FindingCode(
-        "signature.off",
+        "signature.not_asked",
         "info",
         "The snapshots are not signed, or one of the keys does not check signatures. Anyone with write access to the "
         "store can then forge a snapshot.",
@@ -818,7 +818,7 @@ def no_trusted_signer(facts: ReadinessFacts) -> Iterator[RuleMatch]:
                 f"the key file of {others[0]} does not check signatures, so a recovery with that key would restore a "
                 "forged snapshot",
                 facts.settings.signing_advice,
-                code="signature.off",
+                code="signature.not_asked",
             )
     elif facts.catalog.has_unchecked_signatures:
         yield RuleMatch(
@@ -831,7 +831,7 @@ def no_trusted_signer(facts: ReadinessFacts) -> Iterator[RuleMatch]:
             "the snapshots are not signed, so anyone with write access to the store can forge one that a recovery "
             "would restore",
             facts.settings.signing_advice,
-            code="signature.off",
+            code="signature.not_asked",
         )
 
 
@@ -894,6 +894,7 @@ ORDERED_RULES: tuple[Rule, ...] = (
     verification_level,
     store.signatures,
     no_trusted_signer,
+    moved_store,
     ownership,
     store.rpo,
     store.rto,
