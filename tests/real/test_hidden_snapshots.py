@@ -206,10 +206,10 @@ def test_unsigned_removal_record_does_not_count_if_signers_are_trusted(bucket: B
     bucket.cli.environment["ETCD_DR_TRUST__SIGNING_KEY"] = str(owner.key_file)
     _, newest = bucket.import_snapshots(2)
     del bucket.cli.environment["ETCD_DR_TRUST__SIGNING_KEY"]
+    bucket.cli.environment["ETCD_DR_TRUST__SIGNERS"] = owner.public_key_line
 
     assert bucket.cli("snapshot", "delete", newest, "--force", "--yes").status == 0
 
-    bucket.cli.environment["ETCD_DR_TRUST__SIGNERS"] = owner.public_key_line
     assert bucket.hidden_ids() == [newest]
 
 

@@ -39,15 +39,8 @@ def test_advice_leads_from_an_empty_store_to_ready(fresh_cluster: Callable[..., 
     nodes.write()
     assert nodes.cli("status", "readiness").status == 0
 
-    [keygen] = user.commands("signature.not_asked")
-    user.paste(f"{keygen} > signer")
-    nodes.document["trust"] = {
-        "signing_key": str(tmp_path / "signing.key"),
-        "signers": [(tmp_path / "signer").read_text().strip()],
-    }
-    nodes.write()
-    [sign] = user.commands("signature.none")
-    user.paste(f"{sign} --yes")
+    [sign] = user.commands("signature.not_asked")
+    user.paste(f"{sign.replace('/PATH/TO/', '')} --yes")
     user.assert_cleared("signature.not_asked", "signature.none")
 
 

@@ -72,8 +72,8 @@ SAFETY_SNAPSHOT_PROTECTION = timedelta(days=30)
 _DAY = timedelta(days=1)
 _MAX_PERIOD = timedelta(days=366)
 HELD_POLICY_HINT = (
-    "A restore brought back older retention settings, so the settings from before the restore still apply too. To end "
-    "this, apply the newer settings again, or change any `retention` setting."
+    "The retention settings differ from those before the last restore, which may have reverted them, so both apply. "
+    "To end this, apply the earlier settings again, or change any `retention` setting."
 )
 _HORIZON_DAYS = 3700
 

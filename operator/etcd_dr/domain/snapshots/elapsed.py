@@ -17,6 +17,7 @@ from etcd_dr.domain.snapshots.ancestry import Ancestry
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 _COMPARED_SNAPSHOTS = 50
+_COMPARED_PERIOD = timedelta(days=7)
 _TOLERANCE = 1.5
 _ALWAYS_COUNTED = timedelta(minutes=15)
 _EARLIEST = datetime(1, 1, 2, tzinfo=UTC)
@@ -27,7 +28,9 @@ def longest_counted_interval(snapshots: Sequence[Snapshot]) -> timedelta:
 
     The longest recent interval is ignored, because it may have been a jump itself.
     """
-    recent = snapshots[-_COMPARED_SNAPSHOTS:]
+    # With a frequent schedule, only a longer period shows that a pause recurs.
+    this_week = sum(snapshots[-1].summary.taken_at - other.summary.taken_at <= _COMPARED_PERIOD for other in snapshots)
+    recent = snapshots[-max(_COMPARED_SNAPSHOTS, this_week) :]
     intervals = {snapshot.summary.id: _interval_before(snapshot) for snapshot in recent}
     ancestry = recent[-1].summary.ancestry if recent else None
     if ancestry is not None and ancestry.parent is not None:

@@ -265,7 +265,8 @@ def build_no_method_error(
     else:
         problem = f"cannot choose a recovery method automatically: {_explain_no_recommendation(assessment, candidates)}"
 
-    method_hints = [_method_hint(c, stated=problem) for c in candidates if c.command]
+    # An ambiguous restore point has its own commands, and a single further command would look like a recommendation.
+    method_hints = [_method_hint(c, stated=problem) for c in candidates if c.command and c.ambiguity is None]
     obstacles = dict.fromkeys(
         f"The {c.method} method cannot be used: {c.obstacle}"
         for c in candidates
