@@ -252,7 +252,7 @@ def test_store_with_backups_of_another_tool_leads_to_a_command_that_restores_the
 def test_configured_store_gets_encrypted_snapshots_but_not_the_file(
     fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
 ) -> None:
-    """The key is not available, and the recipient is known only from the store."""
+    """The key is not available, so the user confirms the recipient that the store shows."""
     recipient = CommandLine(tmp_path)("config", "keygen", "--to", tmp_path / "key").out.strip()
     nodes = LocalNodes(fresh_cluster(size=1), tmp_path, encryption={"recipients": [recipient]})
     nodes.fill_and_save()
@@ -260,9 +260,12 @@ def test_configured_store_gets_encrypted_snapshots_but_not_the_file(
     nodes.write()
     file = save_with_etcdctl(nodes.cluster, tmp_path / "backups/snapshot.db")
 
-    dry_run = nodes.cli("restore", file, "--dry-run", "-o", "json")
-    result = nodes.cli("restore", file, "--yes", "--allow-data-loss")
+    unconfirmed = nodes.cli("restore", file, "--yes", "--allow-data-loss")
+    dry_run = nodes.cli("restore", file, "--dry-run", "--recipient", recipient, "-o", "json")
+    result = nodes.cli("restore", file, "--yes", "--allow-data-loss", "--recipient", recipient)
 
+    assert unconfirmed.status == 78
+    assert f"--recipient {recipient}" in unconfirmed.err
     assert dry_run.status == 0, dry_run.out + dry_run.err
     assert result.status == 0, result.err
     assert not has_key(nodes.cluster, b"/late")

@@ -52,7 +52,9 @@ def main() -> None:
     spec = json.loads(sys.argv[1])
     section = StoreSection.model_validate({"name": "child", **spec["store"]})
     dependencies = {"clock": SystemClock(), "tokens": SystemTokens(), "events": NoEvents()}
-    context = SimpleNamespace(**dependencies, cancellation=CancellationSwitch(), fail_fast=False)
+    context = SimpleNamespace(
+        **dependencies, cancellation=CancellationSwitch(), fail_fast=False, keeps_disk_reserve=True
+    )
     store = open_store(section, context, None)  # type: ignore[arg-type]
     if spec.get("waits_after") is None:
         store.put("warm/up", b"x", if_absent=True)  # Exclude connections, TLS and the probe from the measurement.
