@@ -112,8 +112,10 @@ class ConcurrentWriter:
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("source", ["history", "snapshot", "change-log"])
 def test_restore_and_undo_match_etcd_at_the_source_revision(
-    fresh_cluster: Callable[..., LocalCluster], tmp_path: Path, source: str, seed: int
+    fresh_cluster: Callable[..., LocalCluster], tmp_path: Path, source: str, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # Random keys have slashes anywhere, so --yes would stop for a prefix that looks like a mistyped directory.
+    monkeypatch.setattr("etcd_dr.cli.keys.plan_checks._find_sibling_key", lambda _plan: None)
     generator = random.Random(f"{source} {seed}")
     cluster = fresh_cluster(size=1, flags=(f"--max-txn-ops={generator.choice([4, 9])}", "--max-request-bytes=7000"))
     harness = LiveRecordingHarness(cluster, tmp_path)

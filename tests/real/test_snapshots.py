@@ -241,8 +241,9 @@ def test_cleans_up_after_a_denied_write_a_full_disk_and_a_store_crash(
 
 
 def sweep_tomorrow(harness: LiveSnapshotHarness) -> SweepOutcome:
+    """The store's clock must confirm the age, so the grace period is removed instead of advancing only our clock."""
     later = fake_context(clock=FakeClock(harness.clock.now() + timedelta(hours=25)))
-    return sweep_uploads(harness.archive.with_context(later), grace=timedelta(hours=24))
+    return sweep_uploads(harness.archive.with_context(later), grace=timedelta(seconds=-2))
 
 
 @contextlib.contextmanager
@@ -259,8 +260,11 @@ def limit_file_size() -> Iterator[None]:
 def wait_for_scratch(harness: LiveSnapshotHarness, process: subprocess.Popen[bytes]) -> None:
     """Return when the process has written some of its scratch file."""
     while process.poll() is None:
-        with contextlib.suppress(FileNotFoundError):  # A listed file was deleted.
-            if any(path.stat().st_size >= MIB for path in harness.scratch_directory.iterdir()):
+        with contextlib.suppress(FileNotFoundError):  # A listed file was closed.
+            files = Path(f"/proc/{process.pid}/fd").iterdir()  # The scratch file has no name.
+            if any(
+                file.readlink().parent == harness.scratch_directory and file.stat().st_size >= MIB for file in files
+            ):
                 return
         time.sleep(0.002)
     raise AssertionError(f"exited too early: {process.communicate()}")
@@ -293,7 +297,7 @@ def test_sigterm_cleans_up_and_the_next_run_cleans_up_after_sigkill(
 
     assert interrupt_save(signal.SIGKILL) == -signal.SIGKILL
     assert harness.stored_keys == []
-    assert len(harness.scratch_files) == 1
+    assert harness.scratch_files == []
 
     stdout, stderr = start().communicate()
     sweep_tomorrow(harness)
