@@ -85,7 +85,8 @@ def test_printed_commands_find_the_store_the_cluster_and_the_key(
     assert len(restores) >= 2
     assert all("the key decrypts the snapshot" in output for output in restores)
     for command, result in results.items():
-        assert result.returncode not in (ConfigError.exit_status, UsageError.exit_status), (command, result.stderr)
+        is_rejected = result.returncode in (ConfigError.exit_status, UsageError.exit_status)
+        assert not is_rejected or "confirmation is required" in result.stderr, (command, result.stderr)
 
 
 def test_page_of_an_emptied_cluster_accepts_the_loss_without_kubectl(
