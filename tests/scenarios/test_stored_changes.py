@@ -223,7 +223,7 @@ def signed(owner: SigningUser) -> StoredLog:
 
 def assert_forgery_is_ignored(log: StoredLog) -> None:
     """Assert that reading, resuming and pruning the log consider only the genuine segments."""
-    assert log.read() == ChangeLog.of(log.genuine_segments)
+    assert log.read().spans == ChangeLog.of(log.genuine_segments).spans
     assert find_resume_point(log.env.archive, log.read()).until == NOON
     log.prune(keep_last=100)
     assert set(log.genuine_segments) <= set(log.list_segments())
@@ -268,6 +268,7 @@ def test_ignores_a_segment_that_was_overwritten(signed: StoredLog) -> None:
 def test_ignores_an_untrusted_segment_that_extends_into_the_future(signed: StoredLog, attacker: SigningUser) -> None:
     signed.record_as(attacker, NOON, NOON + 900 * DAY)
 
+    assert signed.read().unsigned_until is not None
     assert_forgery_is_ignored(signed)
 
 

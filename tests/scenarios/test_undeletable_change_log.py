@@ -56,7 +56,7 @@ def test_forged_segment_hides_no_genuine_segment(tmp_path: Path) -> None:
     merged = record_with_parts(log)
     log.record_as(SigningUser(tmp_path, "intruder"), NOON - 2 * DAY, NOON + DAY, first=1, last=HUGE_REVISION)
 
-    assert log.read() == ChangeLog.of([*log.genuine_segments, *merged])
+    assert log.read().spans == ChangeLog.of([*log.genuine_segments, *merged]).spans
 
 
 def test_parts_are_pruned_with_their_merged_segments_once_deletion_is_allowed() -> None:
