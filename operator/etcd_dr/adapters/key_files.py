@@ -1,7 +1,7 @@
 """Reads the signers that key files list, and derives signing keys from age identities.
 
-A *signer comment* in an identity file or a signing key file names a trusted public key, and makes signatures mandatory
-for whoever uses that file. The comment is not kept in the store, because anyone with write access could delete it there.
+A *signer comment* in an identity file or a signing key file lists a trusted public key, and makes signatures mandatory
+for every user of that file. The comment is not kept in the store, because anyone with write access could delete it there.
 
 A signing key is derived from an identity with HKDF, which cannot be reversed. The operator can therefore sign with the
 derived key, but cannot decrypt. The derivation is part of the stored format (docs/stored-format.md).

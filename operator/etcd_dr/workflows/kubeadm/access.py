@@ -130,7 +130,7 @@ def _files_snapshot(execution: RecoveryExecution) -> Snapshot:
 
 
 def admit_stored_files(execution: RecoveryExecution, node: str, files: Files) -> Files:
-    """Return the files to write to a blank machine, or raise RecoveryError if it lacks one that it must not receive."""
+    """Return the files to write to a blank machine. Raises RecoveryError if a required file is missing and rejected."""
     snapshot = _files_snapshot(execution)
     gate = FileGate(execution.node(node), execution.ports.tools, execution.ports.chosen_files, is_blank=True)
     modes = {path: gate.admit(snapshot, path, file.body, file.mode) for path, file in files.items()}
