@@ -30,6 +30,7 @@ from etcd_dr.domain.external_backups.classification import BackupClassifier, Nam
 from etcd_dr.domain.external_backups.file_kind import BackupContent
 from etcd_dr.domain.external_backups.scan_plan import is_native_file
 from etcd_dr.domain.text import escape_unprintable, format_count, format_size, format_timestamp
+from etcd_dr.domain.unusable_data import UnusableData
 from etcd_dr.errors import (
     DecryptionFailed,
     EtcdDrError,
@@ -65,6 +66,7 @@ class ResolvedBackup:
     source: BackupSource
     choice: str = ""
     warnings: tuple[str, ...] = ()
+    unusable: tuple[UnusableData, ...] = ()
 
     @property
     def messages(self) -> tuple[str, ...]:
