@@ -79,7 +79,7 @@ def test_age_is_unknown_if_the_upload_time_is_also_in_the_future(env: FakeEnviro
     earlier = NOON - 30 * HOUR
     catalog = env.catalog_at(earlier)
     rpo = evaluate_rpo(catalog, 2 * HOUR, now=earlier)
-    evaluation = evaluate_age(FUTURE, now=earlier, interval=HOUR, thresholds=Thresholds())
+    evaluation = evaluate_age(snapshot(FUTURE), now=earlier, interval=HOUR, thresholds=Thresholds())
 
     assert rpo.age is None
     assert rpo.projected is None

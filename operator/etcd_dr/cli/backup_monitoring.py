@@ -41,8 +41,8 @@ from etcd_dr.domain.external_backups.ledger import BadFile
 from etcd_dr.domain.external_backups.scan_plan import NATIVE_SNAPSHOTS, ListedBackupFile, NameGroup
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.layout import DEFAULT_CLUSTER_NAME
-from etcd_dr.domain.snapshots.ordering import TIME_LABEL
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.summary import TIME_LABEL
 from etcd_dr.domain.text import escape_unprintable, format_count, format_duration, format_size, singular_or_plural
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint, hint_parts

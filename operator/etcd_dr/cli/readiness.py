@@ -248,6 +248,8 @@ def _readiness_rows(readiness: Readiness) -> _FactRows:
         if rpo.covered_until is not None:
             detail = f" (changes are recorded up to {format_timestamp(rpo.covered_until)})"
         yield "data loss", f"at most {format_duration(rpo.age)}{detail}"
+    elif rpo is not None and rpo.min_age is not None:
+        yield "data loss", f"unknown (at least the writes of the last {format_duration(rpo.min_age)})"
     if estimate is not None:
         basis = "estimated from typical rates, not measured by a drill"
         if estimate.drilled_at:

@@ -16,6 +16,7 @@ from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus
 from etcd_dr.domain.readiness.reprovision import ReprovisionAnswer
 from etcd_dr.domain.readiness.verdict import ReadinessVerdict
+from etcd_dr.domain.snapshots.data_age import describe_older_data
 from etcd_dr.domain.status import BackupState, ClusterOverview, EtcdState, worst_status
 from etcd_dr.domain.text import format_count, format_duration, format_timestamp, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
@@ -181,7 +182,8 @@ def _backup_rows(status: ClusterOverview) -> Iterator[tuple[Cell, Cell]]:
     configured = status.configured_objectives
     if source is not None:
         assumption = " (a daily schedule is assumed)" if status.is_schedule_assumed else ""
-        yield "verified snapshot", f"{format_timestamp(source.taken_at)}{assumption}"
+        older = f", but {note}" if (note := describe_older_data(source)) else ""
+        yield "verified snapshot", f"{format_timestamp(source.taken_at)}{assumption}{older}"
     if readiness.redundancy is not None:
         yield "stores", readiness.redundancy.summary
     yield "data at risk", _with_objective(_data_at_risk(status), "RPO", configured.rpo, status.rpo_status)

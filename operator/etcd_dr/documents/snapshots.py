@@ -40,6 +40,7 @@ class SnapshotDocument(JsonDocument):
     id: str
     cluster: str
     taken_at: Timestamp
+    current_at: Timestamp | None
     reason: str
     revision: int
     compact_revision: int
@@ -66,6 +67,7 @@ class SnapshotDocument(JsonDocument):
             id=snapshot.summary.id,
             cluster=snapshot.summary.cluster,
             taken_at=snapshot.taken_at,
+            current_at=snapshot.current_at,
             reason=snapshot.summary.reason,
             revision=snapshot.summary.revision,
             compact_revision=snapshot.summary.compact_revision,

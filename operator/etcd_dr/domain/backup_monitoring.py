@@ -133,13 +133,15 @@ def _evaluate_age(
     good: Snapshot, *, now: datetime, interval: timedelta | None, thresholds: Thresholds
 ) -> Iterator[Finding]:
     evaluation = evaluate_age(
-        good.taken_at, now=now, interval=interval, thresholds=thresholds, is_external=True, noun="good backup"
+        good, now=now, interval=interval, thresholds=thresholds, is_external=True, noun="good backup"
     )
     if evaluation.is_ok:
         return
     next_step = "Check the log of the backup job."
     written_at = good.restorable_since
-    if written_at - good.taken_at > timedelta(days=1):
+    if good.current_at is not None and good.current_at < good.taken_at:
+        next_step = f"The job may read from a member that has stopped or lost quorum. {next_step}"
+    elif written_at - good.taken_at > timedelta(days=1):
         next_step = (
             f"The file was written {format_duration(now - written_at)} ago. It may be a copy of an older "
             "backup, or the backup "
@@ -182,7 +184,11 @@ def _explain_newer_files(good: Snapshot, catalog: Catalog, *, now: datetime) -> 
 
 
 def _summarize(good: Snapshot, catalog: Catalog, ledger: ExternalBackupLedger, *, now: datetime) -> str:
-    age = format_duration(now - good.taken_at)
+    age = (
+        format_duration(now - good.current_at)
+        if good.current_at
+        else f"at least {format_duration(now - good.taken_at)}"
+    )
     newer = ledger.failed_since(good.taken_at)
     if newer:
         files = "a newer file" if len(newer) == 1 else f"{len(newer)} newer files"

@@ -146,7 +146,11 @@ class ClusterOverview:
         readiness = self.readiness
         if readiness.source is None:
             return BackupState.MISSING if readiness.verdict is ReadinessVerdict.NO else BackupState.UNKNOWN
-        if readiness.rpo is None or readiness.rpo.age is None:
+        if readiness.rpo is None:
+            return BackupState.UNKNOWN
+        # The date of a file does not bound the loss, but it shows whether the backups arrive on time.
+        is_dated_file = readiness.rpo.min_age is not None and not readiness.source.summary.may_lag
+        if readiness.rpo.age is None and not is_dated_file and not readiness.rpo.is_broken_by_unknown_age:
             return BackupState.UNKNOWN
         if _has_problem(readiness.reasons, "schedule.none"):
             return BackupState.UNSCHEDULED

@@ -20,7 +20,7 @@ from math import inf
 from threading import Lock, RLock
 from typing import Any, Literal
 
-from etcd_dr.domain.changes.change_log import PreviousSegment, Segment, usable_bases
+from etcd_dr.domain.changes.change_log import PreviousSegment, Segment, UnconfirmedEnd, usable_bases
 from etcd_dr.domain.changes.recording import RecordedEnd, RecordingGap, RecordingState
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.revision_bump import revision_of
@@ -143,7 +143,9 @@ class SegmentUploader(BackgroundLoop):
             if scope.digests is not None and covered_until is not None and stored.changes:
                 scope.digests.record_upload(covered_until, at=scope.now())
             status.report_success(side="storing")
-            status.update(covered_until=stored.metadata.until, revision=stored.metadata.last)
+            batch = stored.metadata
+            unconfirmed_end = UnconfirmedEnd.of(batch.current_at, batch.until)
+            status.update(covered_until=batch.until, revision=batch.last, unconfirmed_end=unconfirmed_end)
             scope.count("changes_recorded", stored.changes)
             scope.count("changes_stored_bytes", stored.segment.size_bytes)
             self._failover.on_segment_saved(store, stored.segment)

@@ -10,8 +10,8 @@ from builders.planning import ALL_MEMBERS, PlanningHarness
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.losses import Loss
 from etcd_dr.domain.snapshots.manifest import ExternalBackupLocation, SourceFacts
-from etcd_dr.domain.snapshots.ordering import TIME_LABEL
 from etcd_dr.domain.snapshots.selection import ById
+from etcd_dr.domain.snapshots.summary import TIME_LABEL
 from fakes.catalog import snapshot, with_manifest
 
 CONDITIONAL_COUNT = "at least 300 revisions, if the snapshot is from this cluster's history"

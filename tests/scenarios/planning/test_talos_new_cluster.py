@@ -18,8 +18,8 @@ from etcd_dr.domain.recovery.inspection.assessor import assess
 from etcd_dr.domain.recovery.planning.new_cluster_candidates import build_new_cluster_candidates
 from etcd_dr.domain.recovery.planning.planner import build_plan, propose_candidates
 from etcd_dr.domain.recovery.planning.situation import RecoverySituation
-from etcd_dr.domain.snapshots.ordering import TIME_LABEL
 from etcd_dr.domain.snapshots.selection import AtTime
+from etcd_dr.domain.snapshots.summary import TIME_LABEL
 from etcd_dr.domain.talos.disk_space import required_free_bytes
 from etcd_dr.domain.talos.node_state import MountUsage
 from etcd_dr.domain.talos.reports import report_from_talos

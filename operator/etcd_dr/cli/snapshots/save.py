@@ -46,6 +46,7 @@ from etcd_dr.documents.snapshot_commands import (
 )
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.summary import DISASTER_COPY_REASON
 from etcd_dr.domain.text import format_count, format_duration, format_size
 from etcd_dr.errors import (
     EtcdDrError,
@@ -329,7 +330,7 @@ def _save_disaster_copy(
             taken_at=context.clock.now(),
             platform=best.source.platform,
             labels={**target.labels, **labels},
-            reason="disaster-copy",
+            reason=DISASTER_COPY_REASON,
             source=best.source,
             is_rebuilt=best.is_rebuilt,
         )

@@ -41,6 +41,7 @@ from etcd_dr.domain.members import v2_keys
 from etcd_dr.domain.platforms import platform_of_source
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.data_age import explain_unknown_time
 from etcd_dr.domain.snapshots.manifest import ControlPlaneFilesFacts, Manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_duration, format_size, format_timestamp
@@ -178,6 +179,13 @@ def _snapshot_rows(snapshot: Snapshot, now: datetime) -> Iterator[tuple[str, Cel
     yield "cluster", f"{manifest.cluster} (etcd cluster {source.cluster_id or 'unknown'})"
     when = "" if is_in_future(snapshot.taken_at, now=now) else f"{format_timestamp(snapshot.taken_at)}, "
     yield "taken", f"{when}{format_time_ago(snapshot.taken_at, now=now)}, {manifest.reason}"
+    if snapshot.current_at is None:
+        yield "last current", f"unknown, {explain_unknown_time(snapshot)}"
+    elif snapshot.lag:
+        yield (
+            "last current",
+            f"{format_timestamp(snapshot.current_at)}, {format_time_ago(snapshot.current_at, now=now)}",
+        )
     if snapshot.clock_lead:
         yield (
             "clock",

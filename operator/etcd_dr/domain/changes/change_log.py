@@ -43,6 +43,7 @@ from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId, format_compact_time, parse_compact_time
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.data_age import has_all_writes_of, is_same_history
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP, revision_of, share_history
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -131,6 +132,9 @@ class SegmentRecord(StoredRecord):
     """The time by which all earlier changes had been received."""
     until: AwareDatetime
     """The time by which all changes in this segment had been received, according to the recorder's clock."""
+    current_at: AwareDatetime | None = Field(default=None, exclude_if=lambda value: value is None)
+    """The last time at which the recording was known to have every acknowledged write, if that is before `until`. The
+    later changes may have come from a lagging member."""
     changes: NonNegativeInt
     """The number of events. A transaction is one revision that can have several events."""
     plain_digest: Digest
@@ -308,6 +312,24 @@ class RecoveryWindow:
         return f"any point in time from {start} UTC until {until}"
 
 
+@dataclass(frozen=True, slots=True)
+class UnconfirmedEnd:
+    """The end of a recording, if it received changes at `until` but was last known to be complete at `current_at`."""
+
+    current_at: datetime
+    until: datetime
+
+    @classmethod
+    def of(cls, current_at: datetime | None, until: datetime | None) -> UnconfirmedEnd | None:
+        if current_at is None or until is None or until - current_at <= _NAME_TIME_RESOLUTION:
+            return None
+        return cls(current_at, until)
+
+    def limit(self, time: datetime) -> datetime:
+        """Return the last time up to which the changes that were received by `time` are known to be complete."""
+        return min(time, self.current_at) if time < self.until + _NAME_TIME_RESOLUTION else time
+
+
 @dataclass(frozen=True)
 class ChangeLog:
     """A cluster's change log, as a sequence of spans from oldest to newest.
@@ -318,6 +340,7 @@ class ChangeLog:
     spans: tuple[LogSpan, ...] = ()
     unsigned_until: datetime | None = None
     """The end of the newest segment, if that segment is ignored because it has no trusted signature."""
+    unconfirmed_end: UnconfirmedEnd | None = None
 
     @classmethod
     def of(cls, segments: Iterable[Segment]) -> ChangeLog:
@@ -335,6 +358,20 @@ class ChangeLog:
         changed.
         """
         return self.newest is not None and now - max(span.until for span in self.spans) <= MAX_ACTIVE_LOG_AGE
+
+    def current_at(self, time: datetime) -> datetime:
+        """Return when the state that the log had received by `time` was last known to be current."""
+        return time if self.unconfirmed_end is None else self.unconfirmed_end.limit(time)
+
+    def inherited_time(self, snapshot: Snapshot, earlier: Sequence[Snapshot]) -> datetime | None:
+        """Return the latest end of a span whose writes the snapshot has. `earlier` are all trusted snapshots."""
+        ends = (
+            self.current_at(span.until)
+            for span in self.without_mismatches(earlier).spans
+            if span.last <= revision_of(snapshot)
+            and any(has_all_writes_of(snapshot, base) for base in span.bases(earlier))
+        )
+        return max(ends, default=None)
 
     def without_mismatches(self, snapshots: Iterable[Snapshot]) -> ChangeLog:
         spans = list(self.spans)
@@ -381,7 +418,8 @@ class ChangeLog:
             if bases := span.bases(snapshots):
                 base = bases[-1]
                 newest = next(snapshot for snapshot in reversed(snapshots) if not snapshot.is_damaged)
-                is_newer = span.last > revision_of(base) and (newest is base or newest.taken_at < span.until)
+                is_later = newest is base or newest.taken_at < span.until or lags_behind(newest, base, span.last)
+                is_newer = span.last > revision_of(base) and is_later
                 return _restore_point(span, base, at=span.until, revision=span.last) if is_newer else None
         return None
 
@@ -415,6 +453,11 @@ class ChangeLog:
                 if bases:
                     return _restore_point(span, bases[-1], at=span.received_by(revision), revision=revision)
         return None
+
+
+def lags_behind(snapshot: Snapshot, base: Snapshot, revision: int) -> bool:
+    """Return whether a snapshot of a lagging member lacks writes that the log has from `base` up to `revision`."""
+    return snapshot.summary.may_lag and revision_of(snapshot) < revision and is_same_history(snapshot, base)
 
 
 def usable_bases(catalog: Catalog) -> tuple[Snapshot, ...]:
@@ -528,6 +571,13 @@ class RestorePoint:
     at: datetime
     revision: int | None = None
     uncertain_period: tuple[datetime, datetime] | None = None
+
+    @property
+    def start_at(self) -> datetime:
+        """The time before any change is replayed. The changes can be older than a snapshot of a lagging member."""
+        if self.segments and self.snapshot.summary.may_lag:
+            return self.snapshot.current_at or min(self.segments[0].name.since, self.snapshot.taken_at)
+        return self.snapshot.taken_at
 
     @classmethod
     def of(cls, snapshot: Snapshot) -> RestorePoint:

@@ -23,6 +23,7 @@ from etcd_dr.domain.changes.change_log import (
     RecoveryWindow,
     Segment,
     SegmentName,
+    UnconfirmedEnd,
 )
 from etcd_dr.domain.changes.retention import RetainedLog
 from etcd_dr.domain.clock_skew import is_in_future
@@ -55,6 +56,7 @@ class RecordingState:
     failure: Failure | None = None
     gap: RecordingGap | None = None
     recording_id: SnapshotId | None = None
+    unconfirmed_end: UnconfirmedEnd | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,7 +144,7 @@ class ComparedSnapshot:
     range that matched, or None if no match was recorded.
     """
 
-    taken_at: datetime
+    current_at: datetime | None
     revision: int
     recorded_after: int | None = None
 
@@ -152,17 +154,17 @@ def confirmed_periods(snapshots: Iterable[ComparedSnapshot]) -> tuple[tuple[date
 
     The log is verified by comparing it with snapshots.
     """
-    in_order = sorted(snapshots, key=lambda snapshot: snapshot.taken_at)
+    in_order = sorted(((s.current_at, s) for s in snapshots if s.current_at is not None), key=lambda pair: pair[0])
     periods = list[tuple[datetime, datetime]]()
-    for index, snapshot in enumerate(in_order):
-        started_at = snapshot.taken_at
+    for index, (ended_at, snapshot) in enumerate(in_order):
+        started_at = ended_at
         if snapshot.recorded_after is not None:
-            for before in reversed(in_order[:index]):
+            for time, before in reversed(in_order[:index]):
                 if not snapshot.recorded_after <= before.revision <= snapshot.revision:
                     break
-                started_at = before.taken_at
-        if started_at < snapshot.taken_at:
-            periods.append((started_at, snapshot.taken_at))
+                started_at = time
+        if started_at < ended_at:
+            periods.append((started_at, ended_at))
     return tuple(periods)
 
 
@@ -209,6 +211,7 @@ class ChangeLogStatus:
 
     If this field is set, the reported recovery windows are out of date.
     """
+    unconfirmed_end: UnconfirmedEnd | None = None
 
     @property
     def recorded(self) -> list[tuple[datetime, datetime]]:
@@ -230,6 +233,12 @@ class ChangeLogStatus:
     @property
     def covered_until(self) -> datetime | None:
         return self.windows[-1].until if self.windows else None
+
+    @property
+    def current_at(self) -> datetime | None:
+        """The last time at which the stored log is known to have had every acknowledged write."""
+        until = self.covered_until
+        return until if until is None or self.unconfirmed_end is None else self.unconfirmed_end.limit(until)
 
     @property
     def gaps(self) -> tuple[tuple[datetime, datetime], ...]:
@@ -272,7 +281,7 @@ class ChangeLogStatus:
         return is_recent and not self.is_ahead and self.failure is None
 
     def is_starting_from(self, newest: Snapshot) -> bool:
-        is_new = self.observed_at - newest.taken_at <= self.settings.max_lag
+        is_new = newest.current_at is not None and self.observed_at - newest.current_at <= self.settings.max_lag
         return self.settings.is_enabled and is_new and self.failure is None
 
     @property
@@ -321,13 +330,14 @@ def change_log_status(
         pruned_period=_pruned_period(catalog.snapshots, kept_since=now - settings.keep),
         retained=RetainedLog(log, settings.keep) if log is not None and settings.is_enabled else None,
         listing_failure=listing_failure,
+        unconfirmed_end=(recording.unconfirmed_end if recording else None) or (log.unconfirmed_end if log else None),
     )
 
 
 def compared_snapshot(snapshot: Snapshot) -> ComparedSnapshot:
     changes = snapshot.summary.changes
     after = changes.agreed_after if changes is not None else None
-    return ComparedSnapshot(snapshot.taken_at, snapshot.summary.revision, after)
+    return ComparedSnapshot(snapshot.current_at, snapshot.summary.revision, after)
 
 
 def _pruned_period(snapshots: Sequence[Snapshot], *, kept_since: datetime) -> tuple[datetime, datetime] | None:

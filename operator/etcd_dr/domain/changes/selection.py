@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 
 from etcd_dr.domain.changes.abandoned import describe_abandoned
-from etcd_dr.domain.changes.change_log import MAX_ACTIVE_LOG_AGE, ChangeLog, RecoveryWindow, RestorePoint
+from etcd_dr.domain.changes.change_log import MAX_ACTIVE_LOG_AGE, ChangeLog, RecoveryWindow, RestorePoint, lags_behind
 from etcd_dr.domain.changes.sources import check_store_move, choose_rival
 from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.snapshots.catalog import Catalog
@@ -170,7 +170,8 @@ class _RestorePointResolver:
     @staticmethod
     def _is_closer(fallback: RestorePoint, snapshot: Snapshot, selector: AtTime | AtRevision) -> bool:
         if isinstance(selector, AtTime):
-            return fallback.at > snapshot.taken_at
+            last = fallback.segments[-1].name.last if fallback.segments else revision_of(fallback.snapshot)
+            return fallback.at > snapshot.taken_at or lags_behind(snapshot, fallback.snapshot, last)
         return (fallback.revision or 0) > revision_of(snapshot)
 
     def _reject_future_time(self, timestamp: datetime) -> None:

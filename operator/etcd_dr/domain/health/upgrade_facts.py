@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import cached_property
 
 from etcd_dr.domain.cluster import Member
@@ -83,6 +83,8 @@ class RollbackSnapshot:
     programs: Mapping[str, str] = field(default_factory=dict)
     is_encrypted: bool = False
     kubernetes_versions: tuple[str, ...] = ()
+    lag: timedelta | None = timedelta(0)
+    """See `Snapshot.lag`."""
 
     @classmethod
     def of(cls, snapshot: Snapshot) -> RollbackSnapshot | None:
@@ -95,6 +97,7 @@ class RollbackSnapshot:
         return cls(
             id=manifest.id,
             taken_at=snapshot.taken_at,
+            lag=snapshot.lag,
             version=version,
             revision=manifest.database.revision,
             members=frozenset(member.id for member in manifest.topology),

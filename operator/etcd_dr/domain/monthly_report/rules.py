@@ -78,7 +78,7 @@ class _ReportedSnapshot:
         ]
         return cls(
             removed.id,
-            SnapshotTiming.of(removed.taken_at, removed.finished_at),
+            SnapshotTiming.of(removed.taken_at, removed.finished_at, removed.lag),
             max(passed, key=lambda level: level.rank, default=None),
             was_verified(line),
             f"the snapshot was deleted after failing its last verification (level {failed[0]})" if failed else "",
@@ -176,7 +176,9 @@ def _change_log_coverage(facts: MonthFacts, settings: ReportSettings) -> ChangeL
     changes = change_log_status(facts.changes, facts.catalog, settings.changes, observed_at=facts.now, now=facts.now)
     existing = [compared_snapshot(entry) for entry in facts.catalog.snapshots if entry.is_verified]
     deleted = [
-        ComparedSnapshot(entry.removed.taken_at, entry.removed.revision, entry.removed.recorded_after)
+        ComparedSnapshot(
+            _ReportedSnapshot.from_removal(entry).point.current_at, entry.removed.revision, entry.removed.recorded_after
+        )
         for entry in facts.removed
         if was_verified(entry)
     ]

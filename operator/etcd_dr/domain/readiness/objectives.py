@@ -1,9 +1,9 @@
 """Evaluates the recovery point objective (RPO) and the recovery time objective (RTO).
 
-Potential data loss is the age of the newest verified snapshot. If a change log continues from a verified snapshot, the
-loss is measured from the end of that log instead. The RPO is at risk if it is likely to be exceeded before the next
-snapshot is verified. If snapshots are failing or are not scheduled, it is also at risk once the loss reaches
-`AT_RISK_SHARE` times the RPO.
+Potential data loss is the age of the data in the newest verified snapshot (`Snapshot.current_at`). If a change log
+continues from a verified snapshot, the loss is measured from the end of that log instead. The RPO is at risk if it is
+likely to be exceeded before the next snapshot is verified. If snapshots are failing or are not scheduled, it is also at
+risk once the loss reaches `AT_RISK_SHARE` times the RPO.
 
 The expected recovery time is the duration of the newest successful drill, adjusted for database growth. If the drill
 used a local copy of the snapshot, the download time is estimated from typical transfer rates. If no drill has run, the
@@ -24,7 +24,8 @@ from etcd_dr.domain.clock_skew import CHECK_CLOCKS_HINT, describe_future_time, t
 from etcd_dr.domain.readiness.rpo_history import RpoEvidence, RpoHistory, compute_rpo_history, snapshot_timing
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.catalog import Catalog
-from etcd_dr.domain.snapshots.evaluation import EXTERNAL_TOOL_HINT, evaluate_access
+from etcd_dr.domain.snapshots.data_age import explain_unknown_time
+from etcd_dr.domain.snapshots.evaluation import EXTERNAL_TOOL_HINT, LAGGING_MEMBER_HINT, evaluate_access
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import RECOVERY_PHASES, DrillRecord
@@ -46,6 +47,7 @@ _CHECK_SCHEDULE_HINT = "To find out why scheduled snapshots are not being taken,
 _CHECK_RECORDING_HINT = hint(
     _SNAPSHOT_NOW, "To find out why changes are not being recorded, see `etcd-dr docs runbooks/changes`."
 )
+_DATE_FILES_HINT = "Include the exact time in the name of each backup, for example etcd-2026-08-20T03:00:00Z.db."
 _SHORTEN_INTERVAL_HINT = "Set change_log.interval to a value shorter than objectives.rpo."
 _DRILL_NOW = hint("Run a drill to measure how long each phase takes:", ShellCommand("etcd-dr drill run"))
 _PHASES_WITHOUT_FETCHING = frozenset(RECOVERY_PHASES) - {"fetching"}
@@ -88,7 +90,8 @@ class RpoStatus:
     """The current potential data loss, compared with the RPO.
 
     Attributes:
-    - `age`: The age of the newest verified snapshot.
+    - `age`: The age of the data in the newest verified snapshot, or None if it is unknown.
+    - `min_age`: The age of the snapshot itself, if the age of its data is unknown.
     - `projected`: The expected age just before the next snapshot is verified.
     - `breaks_at`: When the RPO will be breached if no new snapshot is taken.
     - `max_scheduled_loss`: The worst-case loss if every scheduled run succeeds.
@@ -107,6 +110,11 @@ class RpoStatus:
     breaks_at: datetime | None = None
     max_scheduled_loss: timedelta | None = None
     covered_until: datetime | None = None
+    min_age: timedelta | None = None
+
+    @property
+    def is_broken_by_unknown_age(self) -> bool:
+        return self.min_age is not None and self.status is ObjectiveStatus.BROKEN
 
     @property
     def schedule_is_too_slow(self) -> bool:
@@ -151,7 +159,7 @@ def evaluate_rpo(
             ),
         )
     build_status = partial(build_status, snapshot_id=str(newest.id), taken_at=newest.taken_at)
-    age = time_since(newest.taken_at, now=now)
+    age = time_since(newest.current_at or newest.taken_at, now=now)
     if age is None:
         status = ObjectiveStatus.UNSET if objective is None else ObjectiveStatus.UNKNOWN
         clock_skew = describe_future_time(newest.taken_at, now=now)
@@ -162,17 +170,20 @@ def evaluate_rpo(
         )
 
     ready_at = max(schedule.next_start_at, now) + duration if schedule.next_start_at is not None else None
-    until = newest.taken_at
+    until = newest.current_at
     log = None
-    if changes is not None and not changes.is_ahead and changes.covered_until and changes.covered_until > until:
+    if changes is not None and (logged_until := _find_later_log_end(changes, newest)) is not None:
         log = changes
-        until = changes.windows[-1].until
-        age = changes.age or timedelta(0)
+        until = logged_until
+        age = max(changes.observed_at - until, timedelta(0))
         build_status = partial(
             build_status,
             covered_until=until,
             max_scheduled_loss=max_scheduled_loss if log.settings.is_enabled else None,
         )
+    if until is None:
+        status, reason, next_step = _describe_unknown_loss(newest, age, objective, schedule)
+        return build_status(status, reason, next_step, min_age=age)
     projected = ready_at - until if ready_at is not None else None
     if changes is not None and (log.is_active if log is not None else changes.is_starting_from(newest)):
         projected = max(age, changes.settings.interval)
@@ -182,8 +193,36 @@ def evaluate_rpo(
         status, reason = _rpo_status(age, projected, objective, failures=schedule.failures)
     needs_action = status in (ObjectiveStatus.AT_RISK, ObjectiveStatus.BROKEN)
     next_step = _rpo_hint(status, schedule, log) if needs_action else ""
+    if needs_action and newest.summary.may_lag and not (log is not None and log.is_active):
+        next_step = LAGGING_MEMBER_HINT
     breaks_at = until + objective if objective is not None else None
     return build_status(status, reason, next_step, age=age, projected=projected, breaks_at=breaks_at)
+
+
+def _find_later_log_end(changes: ChangeLogStatus, newest: Snapshot) -> datetime | None:
+    """Return the time at which the change log was last known to be current, if that is better than the snapshot's."""
+    until = changes.current_at
+    if until is None or changes.is_ahead:
+        return None
+    if newest.current_at is None and newest.summary.may_lag:  # A restore uses whichever has the higher revision.
+        return (
+            until if newest.summary.revision <= changes.windows[-1].last_revision or until > newest.taken_at else None
+        )
+    return until if until > (newest.current_at or newest.taken_at) else None
+
+
+def _describe_unknown_loss(
+    newest: Snapshot, min_age: timedelta, objective: timedelta | None, schedule: ScheduleForecast
+) -> tuple[ObjectiveStatus, str, str]:
+    cause = f"the age of the newest verified snapshot is unknown {explain_unknown_time(newest)}"
+    next_step = LAGGING_MEMBER_HINT if newest.summary.may_lag else _DATE_FILES_HINT
+    if objective is None:
+        return ObjectiveStatus.UNSET, f"cannot determine the potential data loss: {cause}", ""
+    if min_age <= objective:
+        return ObjectiveStatus.UNKNOWN, f"cannot determine the potential data loss: {cause}", next_step
+    if not newest.summary.may_lag:
+        next_step = _rpo_hint(ObjectiveStatus.BROKEN, schedule, None)
+    return ObjectiveStatus.BROKEN, f"at least {_describe_loss(min_age, objective)}", next_step
 
 
 def _rpo_hint(status: ObjectiveStatus, schedule: ScheduleForecast, log: ChangeLogStatus | None) -> str:

@@ -1,13 +1,13 @@
 """Computes the fraction of a time window in which the recovery point objective (RPO) was met.
 
-At any time, the potential data loss is the age of the newest verified snapshot that had finished by then. The RPO is
-missed while that age exceeds the objective. Snapshots later found to be damaged are ignored.
+At any time, the potential data loss is the age of the newest data in the verified snapshots that had finished by then.
+The RPO is missed while that age exceeds the objective. Snapshots later found to be damaged are ignored.
 
 A period is reported as unknown, instead of met or missed, in these cases:
 
 - The retention policy may have deleted snapshots from that period before the store began to record deletions. Only the
   part of a gap that no retention rule can explain counts as missed.
-- A vanished or untrusted snapshot may have covered the period.
+- A vanished or untrusted snapshot, or one whose data has an unknown age, may have covered the period.
 
 While changes are being recorded, the potential loss is the upload interval of the change log. A gap in the log is
 treated like the time between two snapshots. The same applies to periods in which the store was unreachable or no
@@ -31,14 +31,22 @@ _MIN_TIME = datetime.min.replace(tzinfo=UTC)
 
 @dataclass(frozen=True, slots=True, order=True)
 class SnapshotTiming:
-    """Records when a snapshot was taken (`taken_at`) and when it became restorable (`finished_at`)."""
+    """Records when a snapshot was taken (`taken_at`) and when it became restorable (`finished_at`).
+
+    `lag` is how much older the data was than `taken_at`, or None if that is unknown.
+    """
 
     finished_at: datetime
     taken_at: datetime
+    lag: timedelta | None = field(default=_ZERO, compare=False)
 
     @classmethod
-    def of(cls, taken_at: datetime, finished_at: datetime) -> SnapshotTiming:
-        return cls(max(finished_at, taken_at), taken_at)
+    def of(cls, taken_at: datetime, finished_at: datetime, lag: timedelta | None = _ZERO) -> SnapshotTiming:
+        return cls(max(finished_at, taken_at), taken_at, lag)
+
+    @property
+    def current_at(self) -> datetime | None:
+        return None if self.lag is None else self.taken_at - min(self.lag, self.taken_at - _MIN_TIME)
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,7 +162,10 @@ def compute_rpo_history(
         return None
     window = until - since
     since = max(started_at, since)
-    classifier = _GapClassifier.of(evidence, objective)
+    undated = [point for point in points if point.lag is None]
+    classifier = _GapClassifier.of(
+        replace(evidence, uncertain_points=[*evidence.uncertain_points, *undated]), objective
+    )
     met = missed = unknown = worst = _ZERO
     breaches = 0
     gaps: list[RpoGap] = []
@@ -181,7 +192,7 @@ def compute_rpo_history(
 
 
 def snapshot_timing(snapshot: Snapshot) -> SnapshotTiming:
-    return SnapshotTiming.of(snapshot.taken_at, snapshot.restorable_since)
+    return SnapshotTiming.of(snapshot.taken_at, snapshot.restorable_since, snapshot.lag)
 
 
 def _loss_at_breach_end(breach: RpoGap, span: _CoverageSpan, objective: timedelta, *, until: datetime) -> timedelta:
@@ -229,12 +240,12 @@ def _spans_between_snapshots(
     points: Sequence[SnapshotTiming], *, started_at: datetime, until: datetime
 ) -> Iterator[_CoverageSpan]:
     start = started_at
-    newest_taken_at = min([started_at, *(point.taken_at for point in points[:1])])
+    current_at = min([started_at, *(point.current_at or point.taken_at for point in points[:1])])
     for point in points:
-        yield _CoverageSpan(start, point.finished_at, newest_taken_at, point.taken_at)
+        yield _CoverageSpan(start, point.finished_at, current_at, point.taken_at)
         start = point.finished_at
-        newest_taken_at = max(newest_taken_at, point.taken_at)
-    yield _CoverageSpan(start, until, newest_taken_at)
+        current_at = max(current_at, point.current_at or current_at)
+    yield _CoverageSpan(start, until, current_at)
 
 
 def _split_by_change_log(

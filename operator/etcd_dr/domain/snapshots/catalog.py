@@ -54,6 +54,8 @@ from etcd_dr.domain.snapshots.verification import (
 )
 from etcd_dr.errors import Failure
 
+_MAX_LAG_SECONDS = 7e10  # A manifest's times span less than 2,000 years.
+
 
 class Attestation(StoredRecord):
     """A signed statement that a user checked an unsigned snapshot and marked its content as trusted. The statement
@@ -176,6 +178,12 @@ class RemovedSnapshot(StoredRecord):
     """
     late: tuple[LatePeriod, ...] = ()
     """The same as `changes.late` in a manifest."""
+    lag_seconds: float | None = Field(default=0, ge=0, le=_MAX_LAG_SECONDS, exclude_if=lambda value: value == 0)
+    """How much older the data may have been than `taken_at`, or None if that is unknown."""
+
+    @property
+    def lag(self) -> timedelta | None:
+        return None if self.lag_seconds is None else timedelta(seconds=self.lag_seconds)
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,6 +23,7 @@ from etcd_dr.domain.clock_skew import (
 from etcd_dr.domain.findings import EvidenceValue, Finding, Severity
 from etcd_dr.domain.snapshots.archived import ARCHIVED
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.data_age import explain_unknown_time
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot, first_deletion_time
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification
@@ -41,6 +42,12 @@ _DEFAULT_MAX_DRILL_AGE = timedelta(days=90)
 _MAX_LISTED_IDS = 5
 _SAVE = ShellCommand("etcd-dr snapshot save")
 _SAVE_HINT = hint("Take a snapshot:", _SAVE)
+LAGGING_MEMBER_HINT = hint(
+    "Only a snapshot of a member that has quorum is known to have the latest writes. Check the members:",
+    ShellCommand("etcd-dr status health"),
+    "Then take a snapshot:",
+    _SAVE,
+)
 _DRILL_HINT = hint("Run a drill on a machine that has the private key:", ShellCommand("etcd-dr drill run"))
 _SIGN_HINT = hint(
     "Give the operator its signing key. See `etcd-dr docs sign-snapshots`. If the existing snapshots are yours, sign "
@@ -137,7 +144,7 @@ def _external_age_limit(thresholds: Thresholds) -> timedelta:
 
 
 def evaluate_age(
-    taken_at: datetime,
+    snapshot: Snapshot,
     *,
     now: datetime,
     interval: timedelta | None,
@@ -145,16 +152,15 @@ def evaluate_age(
     is_external: bool = False,
     noun: str = "verified snapshot",
 ) -> Finding:
-    """Evaluate the age of the newest verified snapshot.
+    """Evaluate the age of the data in the newest verified snapshot.
 
-    `interval` is the longest gap between scheduled snapshots, or None if unknown. If the age cannot be determined, the
-    code is `snapshot.clock`.
+    `interval` is the longest gap between scheduled snapshots, or None if unknown. If the snapshot is dated in the future,
+    the code is `snapshot.clock`. A file that has only the time of its copy is stale once that copy is too old.
     """
-    age = time_since(taken_at, now=now)
+    time = snapshot.current_at or snapshot.taken_at
+    age = time_since(time, now=now)
     if age is None:
-        summary = (
-            f"cannot determine the age of the newest {noun}: it is dated {describe_future_time(taken_at, now=now)}"
-        )
+        summary = f"cannot determine the age of the newest {noun}: it is dated {describe_future_time(time, now=now)}"
         return Finding("snapshot.clock", Severity.WARNING, summary, CHECK_CLOCKS_HINT)
     limit = _AGE_WITHOUT_SCHEDULE
     severity = Severity.INFO
@@ -168,10 +174,23 @@ def evaluate_age(
         limit = _external_age_limit(thresholds)
         severity = Severity.WARNING
         expectation = f"the default limit of {format_duration(limit)} applies because the backup schedule is unknown"
-    summary = f"the newest {noun} is {format_duration(age)} old"
+    if age < limit and snapshot.current_at is None and snapshot.summary.may_lag:
+        summary = f"the age of the data in the newest {noun} is unknown, {explain_unknown_time(snapshot)}"
+        return Finding("snapshot.stale", severity, summary, LAGGING_MEMBER_HINT)
+    summary = describe_age(snapshot, age, noun=noun)
     if age < limit:
         return Finding("snapshot.stale", Severity.OK, summary)
-    return Finding("snapshot.stale", severity, f"{summary} ({expectation})", _SAVE_HINT)
+    next_step = LAGGING_MEMBER_HINT if snapshot.summary.may_lag else _SAVE_HINT
+    return Finding("snapshot.stale", severity, f"{summary} ({expectation})", next_step)
+
+
+def describe_age(snapshot: Snapshot, age: timedelta, *, noun: str = "verified snapshot") -> str:
+    """Return a statement of `age`, which is measured from `current_at` or, if that is unknown, from `taken_at`."""
+    if snapshot.current_at is None:
+        return f"the newest {noun} is at least {format_duration(age)} old"
+    if snapshot.current_at < snapshot.taken_at:
+        return f"the data in the newest {noun} was last known to be current {format_duration(age)} ago"
+    return f"the newest {noun} is {format_duration(age)} old"
 
 
 def evaluate_nothing_verified(

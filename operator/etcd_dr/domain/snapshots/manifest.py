@@ -347,6 +347,11 @@ class Manifest(SealableRecord):
     """The ID of the parent, if this snapshot forks from it. Earlier releases read this field instead of `ancestry`."""
     may_lag: bool = Field(default=False, exclude_if=lambda value: not value)
     """Whether the snapshot is known to come from a member that had no quorum or was behind the cluster."""
+    current_at: Annotated[AwareDatetime, AfterValidator(validate_year)] | None = Field(
+        default=None, exclude_if=lambda value: value is None
+    )
+    """The last time at which the data is known to have had every acknowledged write. If this field is missing, that time
+    is `taken_at`, unless `may_lag` is set or `taken_at` is only the time of a copy."""
     has_v2_keys: bool = Field(default=False, exclude_if=lambda value: not value)
     """Whether the cluster is known to have had keys in the v2 API, which the snapshot does not contain."""
     previous: tuple[EarlierSnapshot, ...] = ()

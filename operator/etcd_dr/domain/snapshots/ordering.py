@@ -11,14 +11,11 @@ from itertools import accumulate
 from operator import attrgetter
 
 from etcd_dr.domain.clock_skew import is_in_future
+from etcd_dr.domain.snapshots.data_age import with_inherited_times
 from etcd_dr.domain.snapshots.snapshot import Snapshot, SnapshotOrder
+from etcd_dr.domain.snapshots.summary import TIME_LABEL, UPPER_BOUND_TIME_SOURCES
 
 _STEP = timedelta(microseconds=1)
-TIME_LABEL = "import.taken_at"
-"""The label that records the source of an imported snapshot's timestamp."""
-ESTIMATED_TIME_LABEL = "import.time_estimated"
-"""The label of a snapshot whose timestamp is from a name without an exact time, and could not be confirmed."""
-_UPPER_BOUND_TIME_SOURCES = ("file", "present")
 
 
 def is_time_upper_bound(snapshot: Snapshot) -> bool:
@@ -26,7 +23,7 @@ def is_time_upper_bound(snapshot: Snapshot) -> bool:
 
     The date of a file, an archive entry or an object in a bucket shows only when that copy was written.
     """
-    return snapshot.summary.labels.get(TIME_LABEL) in _UPPER_BOUND_TIME_SOURCES
+    return snapshot.summary.labels.get(TIME_LABEL) in UPPER_BOUND_TIME_SOURCES
 
 
 def find_misdated(snapshots: Iterable[Snapshot], *, now: datetime | None = None) -> Mapping[str, Snapshot]:
@@ -59,7 +56,7 @@ def _has_unreliable_date(snapshot: Snapshot, now: datetime | None) -> bool:
 
 
 def oldest_first(snapshots: Iterable[Snapshot], *, now: datetime | None = None) -> tuple[Snapshot, ...]:
-    """Sort snapshots from oldest to newest.
+    """Sort snapshots from oldest to newest, and date the data of lagging members from the earlier snapshots.
 
     A snapshot follows its recorded ancestors. One with an incorrect date (see `find_misdated`) is placed before the first
     reliably dated snapshot that has a higher revision.
@@ -67,13 +64,13 @@ def oldest_first(snapshots: Iterable[Snapshot], *, now: datetime | None = None) 
     listed = _after_ancestors(tuple(snapshots), now)
     conflicts = find_misdated(listed, now=now)
     if not conflicts:
-        return tuple(sorted(listed, key=attrgetter("order")))
+        return tuple(with_inherited_times(sorted(listed, key=attrgetter("order"))))
 
     def sort_key(snapshot: Snapshot) -> tuple[SnapshotOrder, bool, SnapshotOrder]:
         other = conflicts.get(snapshot.summary.id)
         return (other or snapshot).order, other is None, snapshot.order
 
-    return tuple(sorted(listed, key=sort_key))
+    return tuple(with_inherited_times(sorted(listed, key=sort_key)))
 
 
 def _after_ancestors(snapshots: Sequence[Snapshot], now: datetime | None) -> Sequence[Snapshot]:

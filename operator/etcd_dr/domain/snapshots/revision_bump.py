@@ -73,7 +73,7 @@ def _unseen_revisions(snapshots: Sequence[Snapshot], *, until: datetime) -> int:
         # Without a measured rate, use the length of the Raft log. Only a short log rules out a busy cluster.
         longest = max((log.up_to - log.after for log in written_ranges(snapshots)), default=0)
         rate = min(longest / _MIN_SAMPLE_SECONDS, _BUSY_WRITE_RATE)
-    return ceil(max(rate, _MIN_WRITE_RATE) * max(0.0, (until - newest.taken_at).total_seconds()))
+    return ceil(max(rate, _MIN_WRITE_RATE) * max(0.0, (until - (newest.current_at or newest.taken_at)).total_seconds()))
 
 
 def highest_logged(revisions: Iterable[int], *, snapshots: Sequence[Snapshot], until: datetime) -> int | None:

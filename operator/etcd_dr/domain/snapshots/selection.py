@@ -25,6 +25,7 @@ from etcd_dr.domain.layout import format_compact_time
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry
 from etcd_dr.domain.snapshots.clones import describe_machines, describe_rivals
+from etcd_dr.domain.snapshots.data_age import describe_older_data
 from etcd_dr.domain.snapshots.ordering import is_time_upper_bound
 from etcd_dr.domain.snapshots.relative_time import parse_absolute_time, parse_relative_time
 from etcd_dr.domain.snapshots.revision_bump import revision_of, revisions_between, written_ranges
@@ -424,6 +425,8 @@ def _at_time(catalog: Catalog, timestamp: datetime, assumption: str) -> Snapshot
             f"no snapshot was taken at or before {format_rfc3339(timestamp)}{assumption_note}",
             near=catalog.snapshots[:1],
         )
+    outdated_ids = catalog.tree.outdated_ids  # An earlier snapshot has newer data than these.
+    candidates = [s for s in candidates if not (s.summary.may_lag and s.summary.id in outdated_ids)] or candidates
     selected = candidates[-1]
     if selected.corrected_order is not None:  # Its date may be too early.
         selected = max(reversed(candidates), key=lambda snapshot: snapshot.taken_at)
@@ -432,9 +435,11 @@ def _at_time(catalog: Catalog, timestamp: datetime, assumption: str) -> Snapshot
     if earlier:
         bound = "at least " if is_time_upper_bound(selected) else ""
         notes.append(f"the snapshot was taken {bound}{format_duration(earlier)} before {format_rfc3339(timestamp)}")
+    if (older := describe_older_data(selected)) and not (earlier and is_time_upper_bound(selected)):
+        notes.append(f"the snapshot may lack writes from before it was taken: {older}")
     if newer := describe_skipped(catalog, after=selected, until=timestamp):
         notes.append(newer)
-    return SnapshotSelection(selected, is_exact=not earlier, note=hint(*notes))
+    return SnapshotSelection(selected, is_exact=selected.current_at == timestamp, note=hint(*notes))
 
 
 def _at_revision(catalog: Catalog, revision: int, by: datetime | None) -> SnapshotSelection:

@@ -102,6 +102,8 @@ class Snapshot:
     """Why the control-plane files for this snapshot cannot be read. They may be stored with another snapshot."""
     corrected_order: SnapshotOrder | None = None
     """The sort key, if the snapshot's time contradicts its ancestry (see `ordering.py`)."""
+    inherited_current_at: datetime | None = None
+    """The value of `current_at` that earlier snapshots prove, if the manifest has none (see `data_age.py`)."""
 
     @classmethod
     def of(
@@ -163,7 +165,22 @@ class Snapshot:
 
     @cached_property
     def taken_at(self) -> datetime:
+        """The time of the copy, which orders, schedules and expires snapshots. The data can be older."""
         return self.summary.taken_at - self.clock_lead
+
+    @cached_property
+    def current_at(self) -> datetime | None:
+        """The last time at which the data is known to have had every acknowledged write, or None if it is unknown.
+
+        Every figure for data loss, RPO and staleness must use this time. It is never later than `taken_at`.
+        """
+        recorded = self.summary.current_at
+        return self.inherited_current_at if recorded is None else recorded - self.clock_lead
+
+    @property
+    def lag(self) -> timedelta | None:
+        """How much older the data may be than `taken_at`, or None if that is unknown."""
+        return None if self.current_at is None else self.taken_at - self.current_at
 
     @property
     def confirmed_at(self) -> datetime:

@@ -10,6 +10,7 @@ Named tuples are used because they need little memory and serialize to compact J
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import datetime
 from typing import NamedTuple
 
 from pydantic import AwareDatetime
@@ -37,6 +38,14 @@ from etcd_dr.domain.snapshots.verification import (
 )
 
 SPECIFIED_LABEL = "import.temporary"
+TIME_LABEL = "import.taken_at"
+"""The label that records the source of an imported snapshot's timestamp."""
+ESTIMATED_TIME_LABEL = "import.time_estimated"
+"""The label of a snapshot whose timestamp is from a name without an exact time, and could not be confirmed."""
+COPY_TIME_LABEL = "import.time_of_copy"
+"""The label of a data directory whose timestamp is from its name. The member may have stopped long before that time."""
+DISASTER_COPY_REASON = "disaster-copy"
+UPPER_BOUND_TIME_SOURCES = ("file", "present")
 
 
 class VerificationSummary(NamedTuple):
@@ -59,6 +68,10 @@ class SnapshotSummary(NamedTuple):
     cluster: str
     taken_at: AwareDatetime
     finished_at: AwareDatetime
+    current_at: AwareDatetime | None
+    """The time at which the manifest shows the data to have been current, or None. Use `Snapshot.current_at`."""
+    may_lag: bool
+    """Whether the data is from a member that had no quorum, was behind the cluster, or was not asked."""
     reason: str
     labels: dict[str, str]
     tool_version: str
@@ -108,6 +121,8 @@ class SnapshotSummary(NamedTuple):
             cluster=manifest.cluster,
             taken_at=manifest.taken_at,
             finished_at=manifest.finished_at,
+            current_at=_current_at(manifest),
+            may_lag=_may_lag(manifest),
             reason=manifest.reason,
             labels=dict(manifest.labels),
             tool_version=manifest.tool_version,
@@ -178,6 +193,18 @@ class SnapshotSummary(NamedTuple):
     @property
     def is_safety_snapshot(self) -> bool:
         return SAFETY_LABEL in self.labels
+
+
+def _may_lag(manifest: Manifest) -> bool:
+    return manifest.may_lag or manifest.reason == DISASTER_COPY_REASON
+
+
+def _current_at(manifest: Manifest) -> datetime | None:
+    if manifest.current_at is not None:
+        return min(manifest.current_at, manifest.taken_at)
+    labels = manifest.labels
+    is_copy_time = labels.get(TIME_LABEL) in UPPER_BOUND_TIME_SOURCES or COPY_TIME_LABEL in labels
+    return None if _may_lag(manifest) or is_copy_time or ESTIMATED_TIME_LABEL in labels else manifest.taken_at
 
 
 def newest_expectations(manifest: Manifest, verifications: Sequence[Verification]) -> Expectations | None:

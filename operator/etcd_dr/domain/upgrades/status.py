@@ -543,7 +543,10 @@ def _snapshot_path(facts: RollbackFacts) -> RollbackPath:
         )
     revisions = (facts.revision or 0) - rollback_snapshot.revision
     revision_note = f" ({format_count(revisions, 'revision')})" if revisions > 0 else ""
-    data_loss = f"all writes made in the last {format_duration(facts.now - rollback_snapshot.taken_at)}{revision_note}"
+    data_loss = f"all writes after the snapshot, whose age is unknown{revision_note}"
+    if rollback_snapshot.lag is not None:
+        age = facts.now - rollback_snapshot.taken_at + rollback_snapshot.lag
+        data_loss = f"all writes made in the last {format_duration(age)}{revision_note}"
     return RollbackPath(
         RollbackPathName.SNAPSHOT,
         is_available=True,

@@ -25,6 +25,7 @@ from etcd_dr.domain.readiness.objectives import ObjectivesReport, ObjectiveStatu
 from etcd_dr.domain.readiness.verdict import Readiness
 from etcd_dr.domain.recovery.execution.status import MonitoredRecovery
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.data_age import latest_data_time
 from etcd_dr.domain.snapshots.pin import KeyCountDrop
 from etcd_dr.domain.snapshots.signature_findings import count_unsigned
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -123,6 +124,10 @@ class _CatalogStatistics:
 
     def last_taken_at(self, snapshots: Iterable[Snapshot]) -> datetime | None:
         return self._latest(snapshot.taken_at for snapshot in snapshots)
+
+    @property
+    def restorable_at(self) -> datetime | None:
+        return latest_data_time(self.verified, now=self._now)
 
     @property
     def drilled_at(self) -> datetime | None:
@@ -336,8 +341,9 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         ),
         GaugeRow(
             "newest_restorable_timestamp_seconds",
-            lambda stats: stats.last_taken_at(stats.verified),
-            "Unix time of the latest verified snapshot.",
+            lambda stats: stats.restorable_at,
+            "Unix time at which the newest data in a verified snapshot was last known to be current. Snapshots of a "
+            "member without quorum do not advance it.",
         ),
         GaugeRow("restorable_points", lambda stats: len(stats.verified), "Number of verified snapshots."),
         GaugeRow(
@@ -547,9 +553,10 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         GaugeRow("rpo_objective_seconds", lambda report: report.rpo.objective, "Configured value of `objectives.rpo`."),
         GaugeRow(
             "rpo_seconds",
-            lambda report: report.rpo.age,
-            "Current data loss window. This is the time since the latest verified snapshot, or since the end of the "
-            "change log.",
+            lambda report: report.rpo.min_age if report.rpo.is_broken_by_unknown_age else report.rpo.age,
+            "Current data loss window. This is the time since the data in the latest verified snapshot or in the "
+            "change log was last known to be current. If that is unknown, the value is missing until the snapshot "
+            "itself is older than the RPO.",
         ),
         GaugeRow(
             "rpo_projected_seconds",

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import MAXYEAR, UTC, datetime
 from typing import TypeVar
@@ -26,6 +26,7 @@ from etcd_dr.domain.changes.change_log import (
     Segment,
     SegmentName,
     SegmentRecord,
+    UnconfirmedEnd,
 )
 from etcd_dr.domain.changes.merged import find_merged_parts
 from etcd_dr.domain.changes.retention import redundant_segments
@@ -73,12 +74,22 @@ _UNREADABLE = CachedSignatureCheck(0, datetime.min.replace(tzinfo=UTC), is_signe
 
 def read_change_log(archive: Archive) -> ChangeLog:
     if archive.copies:
-        return ChangeLog.of(list_changes(archive))
+        return _with_unconfirmed_end(archive, ChangeLog.of(list_changes(archive)))
     listed = _list_entries(archive, None)
     trusted = _trusted_segments(archive, listed)
     until = max((segment.name.until for _, segment in listed), default=None)
     is_trusted = any(segment.name.until == until for segment in trusted)
-    return replace(ChangeLog.of(trusted), unsigned_until=None if is_trusted else until)
+    log = _with_unconfirmed_end(archive, ChangeLog.of(trusted))
+    return replace(log, unsigned_until=None if is_trusted else until)
+
+
+def _with_unconfirmed_end(archive: Archive, log: ChangeLog) -> ChangeLog:
+    """Read the last header, because a name shows only when the changes arrived. An idle segment is always confirmed."""
+    if log.newest is not None and (last := log.newest.segments[-1]).name.count:
+        with suppress(StoreError, ManifestVersionUnknown, *UNUSABLE_SEGMENT_ERRORS):  # A replay reports these errors.
+            record, _ = read_segment_header(archive, last)
+            return replace(log, unconfirmed_end=UnconfirmedEnd.of(record.current_at, record.until))
+    return log
 
 
 def read_change_log_if_present(archive: Archive) -> ChangeLog | None:

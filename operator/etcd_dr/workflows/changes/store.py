@@ -65,6 +65,7 @@ class RecordedBatch:
     raft_term: int = 0
     raft_index: int = 0
     last_change: str | None = None
+    current_at: datetime | None = None
 
 
 def store_segment(
@@ -107,6 +108,7 @@ def store_segment(
         tool_version=__version__,
         since=batch.since,
         until=batch.until,
+        current_at=batch.current_at,
         changes=batch.changes,
         cluster_id=batch.cluster_id,
         member_id=batch.member_id,

@@ -39,11 +39,12 @@ from etcd_dr.domain.external_backups.imported_time import (
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.data_age import inherited_time
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.manifest import Manifest, SourceFacts, StageFacts
-from etcd_dr.domain.snapshots.ordering import ESTIMATED_TIME_LABEL, TIME_LABEL
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.stream import TRAILER_BYTES
+from etcd_dr.domain.snapshots.summary import COPY_TIME_LABEL, ESTIMATED_TIME_LABEL, TIME_LABEL
 from etcd_dr.domain.snapshots.verification import Verification, VerificationOrigin, VerificationResult
 from etcd_dr.domain.text import format_timestamp
 from etcd_dr.domain.wal_replay.result import WalReplay
@@ -54,7 +55,7 @@ from etcd_dr.ports.files import FileSink
 from etcd_dr.ports.object_store import ObjectStore, StoreEntry
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.external_backups.data_directory import BackupDependencies, OpenBackup, open_backup
-from etcd_dr.workflows.external_backups.data_time import newest_time_in
+from etcd_dr.workflows.external_backups.data_time import last_renewal_in, newest_time_in
 from etcd_dr.workflows.external_backups.keys import describe_unused_keys
 from etcd_dr.workflows.external_backups.locations import BackupSource, download_object
 from etcd_dr.workflows.external_backups.resolve import ResolvedBackup, open_resolved
@@ -82,6 +83,8 @@ NOT_A_SNAPSHOT = (SnapshotAmbiguous, SnapshotDamaged, UnsupportedFormat, Decrypt
 
 BOOTSTRAP_LABEL = "k3s.bootstrap"
 """The label that identifies the server token required to restore a k3s or RKE2 snapshot."""
+_MAX_RENEWAL_INTERVAL = timedelta(minutes=1)
+"""Kubernetes renews Leases every few seconds. A backup that lacks the renewals of this period is older than its date."""
 _REBUILT_LABEL = "import.rebuilt"
 _BOOTSTRAP = b"/bootstrap/"
 _MAX_TOKENS = 5
@@ -276,6 +279,7 @@ class FileImport:
         stored = copy.read_back_result.to_verification(at=context.clock.now(), plain_digest=self.digests.file)
         verifications = (stored, intact, *self.compare_live(status))
         manifest = self.build_manifest(snapshot_id, time, status, copy, seconds=context.clock.monotonic() - started)
+        manifest = manifest.replace(current_at=self._earlier_current_at(Snapshot.of(manifest)))
         encoder = self.dependencies.encoder if manifest.watched is None else None
         snapshot = commit_snapshot(self.dependencies.archive, manifest, verifications, encoder=encoder)
         if not snapshot.signature.is_acceptable:
@@ -380,6 +384,13 @@ class FileImport:
         database = None if is_time_known else newest_time_in(self.plain.path, now=now)
         clues = ImportTimeEvidence(option, name, database, self.changed_at, status.current_revision)
         return self.resolve_time(clues, now=now)
+
+    def _earlier_current_at(self, snapshot: Snapshot) -> datetime | None:
+        """Return when the data was last known to be current, if there is better evidence than the backup's time."""
+        renewed_at = last_renewal_in(self.plain.path, before=snapshot.taken_at)
+        if snapshot.current_at is None:
+            return max(filter(None, (renewed_at, inherited_time(snapshot, self.catalog.snapshots))), default=None)
+        return renewed_at if renewed_at and snapshot.taken_at - renewed_at > _MAX_RENEWAL_INTERVAL else None
 
     def resolve_time(self, clues: ImportTimeEvidence, *, now: datetime) -> ImportedTime:
         try:
@@ -491,6 +502,7 @@ class FileImport:
                 TIME_LABEL: time.origin,
                 "import.trailer": "appended" if digests.appended else "original",
                 **({ESTIMATED_TIME_LABEL: "true"} if time.is_estimate else {}),
+                **({COPY_TIME_LABEL: "true"} if self.plain.member is not None and time.origin == "name" else {}),
                 **({_REBUILT_LABEL: "true"} if request.is_rebuilt else {}),
                 **self._server_token_labels(),
             },

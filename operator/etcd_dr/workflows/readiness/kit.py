@@ -301,7 +301,7 @@ def _check_snapshots(
         return
     yield passed_check("store", store_summary)
     yield check_from_finding("newest snapshot", evaluate_newest(catalog.snapshots[-1], newest))
-    age = evaluate_age(newest.taken_at, now=now, interval=ports.interval, thresholds=ports.settings.thresholds)
+    age = evaluate_age(newest, now=now, interval=ports.interval, thresholds=ports.settings.thresholds)
     yield check_from_finding("snapshot age", age)
     problem = try_key(newest, ports.archive, decoder=ports.decoder)
     if problem:

@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from datetime import datetime
 from functools import cached_property
 from itertools import islice
 from pathlib import Path
 
 from etcd_dr import boltdb
 from etcd_dr.boltdb.peek import FileVersions
-from etcd_dr.domain.changes.change_log import SegmentRecord
+from etcd_dr.domain.changes.change_log import ChangeLog, SegmentRecord
 from etcd_dr.domain.changes.recording import fingerprint_revision
 from etcd_dr.domain.cluster_fingerprint import EMPTY_FINGERPRINT, ClusterFingerprint, ClusterMatch, judge_writes
 from etcd_dr.domain.database import KeyVersion
@@ -19,6 +20,7 @@ from etcd_dr.domain.object_keys import KUBE_SYSTEM_SUFFIX
 from etcd_dr.domain.protobuf import encode_field
 from etcd_dr.domain.snapshots.ancestry import Ancestry
 from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.data_age import inherited_time
 from etcd_dr.domain.snapshots.descent import DescentEvidence, StillRuns, decide_ancestry
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.revision_bump import revision_of
@@ -99,6 +101,7 @@ class Predecessors:
 
     catalog: Catalog
     error: StoreError | None = None
+    log: ChangeLog = field(default_factory=ChangeLog)
     log_ends: Mapping[Snapshot, SegmentRecord] = field(default_factory=dict)
     _evidence: dict[Snapshot, DescentEvidence] = field(default_factory=dict)
 
@@ -110,7 +113,8 @@ class Predecessors:
             return cls(Catalog(archive.cluster, ()), error)
         if not archive.store.signatures.public_key:  # This writer's earlier snapshots are unsigned too.
             catalog = catalog.with_trusted({snapshot.summary.id for snapshot in catalog.unsigned})
-        return cls(catalog, log_ends=_read_log_ends(archive, catalog))
+        log = _read_log(archive, catalog)
+        return cls(catalog, log=log, log_ends=_read_log_ends(archive, catalog, log))
 
     def compare(self, database: NewDatabase) -> None:
         for tip in _possible_parents(self.catalog):
@@ -154,6 +158,13 @@ class Predecessors:
             Snapshot.of(manifest), self.catalog.tree, evidence_about, by_recovery=by_recovery, still_runs=still_runs
         )
 
+    def inherited_time(self, manifest: Manifest) -> datetime | None:
+        """Return the latest time at which a backup was current whose writes the new snapshot has, or None."""
+        snapshot = Snapshot.of(manifest)
+        earlier = self.catalog.trusted
+        times = (inherited_time(snapshot, earlier), self.log.inherited_time(snapshot, earlier))
+        return max((time for time in times if time is not None and time <= snapshot.taken_at), default=None)
+
 
 def _possible_parents(catalog: Catalog) -> list[Snapshot]:
     tree = catalog.tree
@@ -161,12 +172,18 @@ def _possible_parents(catalog: Catalog) -> list[Snapshot]:
     return list(dict.fromkeys(branch.tip for head in heads for branch in head.plausible()))
 
 
-def _read_log_ends(archive: Archive, catalog: Catalog) -> dict[Snapshot, SegmentRecord]:
+def _read_log(archive: Archive, catalog: Catalog) -> ChangeLog:
+    with suppress(StoreError, *UNUSABLE_SEGMENT_ERRORS):
+        if catalog.snapshots and (log := read_change_log_if_present(archive)) is not None:
+            return log
+    return ChangeLog()
+
+
+def _read_log_ends(archive: Archive, catalog: Catalog, log: ChangeLog) -> dict[Snapshot, SegmentRecord]:
     """Return the last segment of the change log after each possible parent that has one."""
     ends: dict[Snapshot, SegmentRecord] = {}
     with suppress(StoreError, *UNUSABLE_SEGMENT_ERRORS):
-        log = read_change_log_if_present(archive) if catalog.snapshots else None
-        spans = log.without_mismatches(catalog.snapshots).spans if log is not None else ()
+        spans = log.without_mismatches(catalog.snapshots).spans
         for tip in _possible_parents(catalog):
             later = [span for span in spans if span.last > revision_of(tip) and tip in span.bases(catalog.snapshots)]
             if later:

@@ -401,6 +401,7 @@ def build_removal_record(snapshot: Snapshot, *, at: datetime, by: str, reason: s
             )
             for verification in (snapshot.newest_verifications.values() if is_trusted else ())
         ),
+        lag_seconds=None if snapshot.lag is None else snapshot.lag.total_seconds(),
         recorded_after=manifest.changes.agreed_after if manifest.changes is not None and is_trusted else None,
         late=manifest.changes.late if manifest.changes is not None and is_trusted else (),
     )

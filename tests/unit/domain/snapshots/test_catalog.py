@@ -12,9 +12,10 @@ from hypothesis import strategies as st
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.catalog import ClusterMarker
-from etcd_dr.domain.snapshots.ordering import TIME_LABEL, find_misdated, oldest_first
+from etcd_dr.domain.snapshots.ordering import find_misdated, oldest_first
 from etcd_dr.domain.snapshots.schedule import choose_for_reverification
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
+from etcd_dr.domain.snapshots.summary import TIME_LABEL
 from etcd_dr.domain.snapshots.verification import (
     VerificationLevel,
     VerificationName,

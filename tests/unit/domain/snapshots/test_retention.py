@@ -27,9 +27,9 @@ from etcd_dr.domain.signatures import UNSIGNED
 from etcd_dr.domain.snapshots.ancestry import Ancestry
 from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry
 from etcd_dr.domain.snapshots.manifest import SourceFacts, StageFacts
-from etcd_dr.domain.snapshots.ordering import TIME_LABEL
 from etcd_dr.domain.snapshots.recovery_facts import HISTORY_PROTECTION
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.summary import TIME_LABEL
 from etcd_dr.domain.snapshots.verification import (
     DrillRecord,
     FailedDryRun,

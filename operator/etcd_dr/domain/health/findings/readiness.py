@@ -278,7 +278,7 @@ def no_schedule(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]:
             severity=Severity.INFO,
         )
     elif not is_external:
-        age = time_since(source.taken_at, now=facts.now)
+        age = time_since(source.current_at, now=facts.now) if source.current_at is not None else None
         so_far = f" ({format_duration(age)} so far)" if age is not None else ""
         yield RuleMatch(
             f"no snapshot schedule is configured, so the potential data loss keeps growing{so_far}",

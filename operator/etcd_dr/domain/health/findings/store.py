@@ -30,6 +30,7 @@ from etcd_dr.domain.readiness.objectives import RECORD_CHANGES, ObjectiveStatus
 from etcd_dr.domain.retention import lifecycle
 from etcd_dr.domain.snapshots.deletion_advice import describe_location, restore_hint
 from etcd_dr.domain.snapshots.evaluation import (
+    describe_age,
     evaluate_access,
     evaluate_age,
     evaluate_clock,
@@ -75,7 +76,9 @@ def _newest_verified_id(facts: SnapshotFacts) -> str | None:
 
 
 def _newest_verified_age(facts: SnapshotFacts, now: datetime) -> timedelta:
-    return now - (facts.newest_verified_taken_at or now)
+    """Return the age of the data, or a lower bound if it is unknown."""
+    snapshot = facts.catalog.newest_verified
+    return now - (snapshot.current_at or snapshot.taken_at) if snapshot is not None else timedelta(0)
 
 
 @rule.store(
@@ -257,7 +260,8 @@ def future_timestamp(facts: SnapshotFacts, now: datetime) -> Iterator[Finding]:
     FindingCode(
         "snapshot.stale",
         "warning, critical, info",
-        "The newest verified snapshot is older than 1.5 schedule intervals. The severity is `critical` after two "
+        "The data in the newest verified snapshot is older than 1.5 schedule intervals, or it is from a lagging member "
+        "and its age is unknown. The severity is `critical` after two "
         "intervals. Without a schedule, a snapshot older than a day is reported as `info`. For external backups "
         "with an unknown schedule, the severity is `warning` after 36 hours.",
         "Run `etcd-dr snapshot list` to find the cause, and `etcd-dr snapshot save` to take a snapshot.",
@@ -275,15 +279,15 @@ def stale_snapshot(facts: SnapshotFacts, now: datetime) -> Iterator[Finding]:
 
 
 def evaluate_stale_snapshot(facts: SnapshotFacts | None, now: datetime) -> Finding | None:
-    if facts is None or facts.failure is not None or facts.newest_verified_taken_at is None:
+    if facts is None or facts.failure is not None or (snapshot := facts.catalog.newest_verified) is None:
         return None
     if facts.catalog.timeline.loss is not None:
         # The cluster was bootstrapped again with empty data, so a newer snapshot would not help.
         return None
-    taken_at = facts.newest_verified_taken_at
-    interval = facts.schedule.interval_since(taken_at, now=now) if facts.schedule is not None else facts.interval
+    time = snapshot.current_at or snapshot.taken_at
+    interval = facts.schedule.interval_since(time, now=now) if facts.schedule is not None else facts.interval
     finding = evaluate_age(
-        taken_at,
+        snapshot,
         now=now,
         interval=interval,
         thresholds=facts.thresholds,
@@ -292,10 +296,10 @@ def evaluate_stale_snapshot(facts: SnapshotFacts | None, now: datetime) -> Findi
     # If the age is unknown, the `snapshot.clock` finding explains why.
     if finding.is_ok or finding.code == "snapshot.clock":
         return None
-    if facts.schedule is None or interval == facts.interval:
+    if facts.schedule is None or interval == facts.interval or snapshot.summary.may_lag:
         return finding
-    overdue = format_duration(now - facts.schedule.next_after(taken_at))
-    summary = f"the newest verified snapshot is {format_duration(now - taken_at)} old (the next was due {overdue} ago)"
+    overdue = format_duration(now - facts.schedule.next_after(time))
+    summary = f"{describe_age(snapshot, now - time)} (the next was due {overdue} ago)"
     return replace(finding, summary=summary)
 
 

@@ -10,7 +10,7 @@ from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, RevisionRegression
 from etcd_dr.domain.recovery.data_loss.later_writes import LaterWrites, describe_unusable_wal
-from etcd_dr.domain.snapshots.ordering import ESTIMATED_TIME_LABEL, is_time_upper_bound
+from etcd_dr.domain.snapshots.data_age import explain_unknown_time
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_duration, format_timestamp, singular_or_plural
@@ -61,25 +61,25 @@ def describe_loss(loss: Loss) -> str:
 
 
 def explain_unknown_age(assessment: Assessment, snapshot: Snapshot, snapshots: Sequence[Snapshot]) -> str:
-    """Return why the snapshot's data may be older than its timestamp, or an empty string if the timestamp is usable.
+    """Return why the age of the snapshot's data is unknown, or an empty string if `current_at` is usable.
 
     The result is a clause that starts with "because". `snapshots` are the snapshots in the store, oldest first.
     """
     now = assessment.assessed_at
     if is_in_future(snapshot.taken_at, now=now):
         return f"because of clock skew (its timestamp is {describe_future_time(snapshot.taken_at, now=now)})"
-    timestamp = format_timestamp(snapshot.taken_at)
-    if is_time_upper_bound(snapshot):
-        return f"because its timestamp ({timestamp}) shows only when the file was written or copied"
-    if ESTIMATED_TIME_LABEL in snapshot.summary.labels:
-        return f"because its timestamp ({timestamp}) is from a name that has no time zone or no time of day"
-    if source := _find_newer_data_before(assessment, snapshot, snapshots):
+    if snapshot.current_at is None:
+        return explain_unknown_time(snapshot)
+    if source := _find_newer_data_before(assessment, snapshot, snapshots, snapshot.current_at):
+        timestamp = format_timestamp(snapshot.current_at)
         return f"because {source} already had a higher revision at the snapshot's timestamp ({timestamp})"
     return ""
 
 
-def _find_newer_data_before(assessment: Assessment, snapshot: Snapshot, snapshots: Sequence[Snapshot]) -> str:
-    """Return the name of a member or snapshot that was ahead of `snapshot` by its timestamp, or an empty string."""
+def _find_newer_data_before(
+    assessment: Assessment, snapshot: Snapshot, snapshots: Sequence[Snapshot], time: datetime
+) -> str:
+    """Return the name of a member or snapshot that was ahead of `snapshot` by that time, or an empty string."""
     revision = revision_of(snapshot)
     has_own_time = _is_dated_by_etcd_dr(snapshot)
     for member in assessment.members:
@@ -90,11 +90,11 @@ def _find_newer_data_before(assessment: Assessment, snapshot: Snapshot, snapshot
         # more likely explanation if etcd-dr took the snapshot.
         if not (assessment.has_quorum and has_own_time):
             reached_by = min(reached_by, _last_write_time(member) or last_possible_write_time(assessment) or reached_by)
-        if reached_by <= snapshot.taken_at:
+        if reached_by <= time:
             return member.name
     if has_own_time:
         return ""  # A restore without a revision bump explains a lower revision.
-    earlier = [other for other in snapshots if _is_dated_by_etcd_dr(other) and other.finished_at < snapshot.taken_at]
+    earlier = [other for other in snapshots if _is_dated_by_etcd_dr(other) and other.finished_at < time]
     return f"snapshot {earlier[-1].id}" if earlier and revision_of(earlier[-1]) > revision else ""
 
 
@@ -112,15 +112,18 @@ def restore_loss(
 ) -> Loss:
     """Return the data loss from restoring a snapshot. `write_rate` is in revisions per second."""
     in_wal = describe_unusable_wal(assessment, snapshot)
-    if reason := explain_unknown_age(assessment, snapshot, snapshots):
+    reason = explain_unknown_age(assessment, snapshot, snapshots)
+    if reason or snapshot.current_at is None:
         text = f"all writes after the snapshot, whose age is unknown {reason}"
         return Loss(revisions=later.revisions, text=text + later.message_suffix + in_wal)
     last_write = None if assessment.has_quorum else last_possible_write_time(assessment)
-    seconds = max(0.0, ((last_write or assessment.assessed_at) - snapshot.taken_at).total_seconds())
+    seconds = max(0.0, ((last_write or assessment.assessed_at) - snapshot.current_at).total_seconds())
     if last_write is not None and seconds == 0 and not later.message_suffix:
         return NO_LOSS
     clock = " by the store's clock" if snapshot.clock_lead else ""
-    period = f"all writes after {format_timestamp(snapshot.taken_at)}{clock}"
+    period = f"all writes after {format_timestamp(snapshot.current_at)}{clock}"
+    if snapshot.current_at < snapshot.taken_at:
+        period += ", when the snapshot's data was last known to be current"
     if last_write is not None:
         period += f"; the last write was at {format_timestamp(last_write)}"
     text = f"up to {format_duration(seconds)} of writes ({period})"
@@ -137,7 +140,7 @@ def restore_loss_after_data_loss(
 ) -> Loss:
     """Return the data loss from restoring a cluster that has lost data to its state at the time `at`.
 
-    If `at` is a snapshot's timestamp, pass the result of `explain_unknown_age` as `unknown_age_reason`.
+    If `at` is a snapshot's `current_at`, pass the result of `explain_unknown_age` as `unknown_age_reason`.
     """
     so_far = f" (up to {format_count(regression.new_revisions, 'revision')} so far)" if regression.new_revisions else ""
     if unknown_age_reason:

@@ -18,6 +18,7 @@ from etcd_dr.domain.recovery.candidate import (
     NO_PRECONDITIONS,
     Ambiguity,
     Candidate,
+    LogRestorePoint,
     PlanOptions,
     Preconditions,
     RecoveryMethod,
@@ -72,7 +73,6 @@ from etcd_dr.domain.recovery.planning.source_choice import (
     restores_end_of_log,
     unreadable_member_notes,
 )
-from etcd_dr.domain.snapshots.ordering import is_time_upper_bound
 from etcd_dr.domain.snapshots.revision_bump import revision_of, revisions_per_second
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime, ById
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -446,24 +446,31 @@ def _confirm_newer_directories(assessment: Assessment, snapshot: Snapshot, optio
     )
 
 
+def _logged_point(choice: SnapshotChoice) -> LogRestorePoint | None:
+    """Return the restore point if the change log dates it, or None if only the snapshot does."""
+    point = choice.restore_point
+    return None if point is None or choice.snapshot is None or point.at == choice.snapshot.taken_at else point
+
+
 def _restore_loss(situation: RecoverySituation, choice: SnapshotChoice, snapshot: Snapshot, later: LaterWrites) -> Loss:
     assessment = situation.assessment
     regression = situation.assessment.regression
     if is_foreign(snapshot, assessment.known_cluster_ids):
         return _FOREIGN_SNAPSHOT_LOSS
+    point = _logged_point(choice)
+    at = snapshot.current_at or snapshot.taken_at
+    if point is not None:
+        at = situation.log.current_at(point.at) if situation.log is not None else point.at
     if regression is not None and not situation.is_from_rebootstrapped_cluster(snapshot):
-        at = choice.at or snapshot.taken_at
-        reason = explain_unknown_age(assessment, snapshot, situation.snapshots) if at == snapshot.taken_at else ""
+        reason = explain_unknown_age(assessment, snapshot, situation.snapshots) if point is None else ""
         return restore_loss_after_data_loss(assessment, regression, at=at, unknown_age_reason=reason)
-    if choice.log_result is None or choice.restore_point is None or choice.restore_point.at == snapshot.taken_at:
+    if choice.log_result is None or point is None:
         write_rate = revisions_per_second(situation.snapshots)
         loss = restore_loss(assessment, snapshot, later, write_rate=write_rate, snapshots=situation.snapshots)
     elif situation.options.selector is not None:
-        loss = point_in_time_loss(assessment, later, at=choice.restore_point.at, revision=choice.restore_point.revision)
+        loss = point_in_time_loss(assessment, later, at=at, revision=point.revision)
     else:
-        loss = end_of_log_loss(
-            assessment, later, at=choice.restore_point.at, segment_interval=choice.log_result.segment_interval
-        )
+        loss = end_of_log_loss(assessment, later, at=at, segment_interval=choice.log_result.segment_interval)
     return loss if regression is None else with_missing_data(loss, regression)
 
 
@@ -521,10 +528,9 @@ def _is_survivor_newer(
         return True  # The revisions of two clusters cannot be compared.
     if survivor.revision is not None:
         return survivor.revision >= snapshot_choice.revision
-    if snapshot is not None and snapshot_choice.at == snapshot.taken_at and is_time_upper_bound(snapshot):
-        return True
+    at = snapshot.current_at if snapshot is not None and _logged_point(snapshot_choice) is None else snapshot_choice.at
     written_at = survivor.written_at
-    return survivor.verdict.is_reachable or written_at is None or written_at >= snapshot_choice.at
+    return survivor.verdict.is_reachable or written_at is None or at is None or written_at >= at
 
 
 def _compare_with_store(

@@ -17,6 +17,7 @@ from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, Mem
 from etcd_dr.domain.recovery.candidate import DECRYPTABLE_SNAPSHOT, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.losses import explain_unknown_age
 from etcd_dr.domain.recovery.planning.source_choice import is_foreign, replay_problem
+from etcd_dr.domain.snapshots.data_age import describe_older_data
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.readiness.ownership import identify_running_cluster
@@ -76,6 +77,8 @@ def _check_backup(selection: Selection, checks: CheckResults) -> None:
     age = f"taken {format_time_ago(snapshot.taken_at, now=overview.assessment.assessed_at)}"
     if explain_unknown_age(overview.assessment, snapshot, catalog.value.snapshots if catalog.value else ()):
         age = "whose age is unknown"
+    elif note := describe_older_data(snapshot):
+        age += f" ({note})"
     with checks.attempt("store", passed=f"{location} has snapshot {snapshot.id}, {age}"):
         raise_if_unreadable(archive, snapshot)
     if checks.has_failed("store"):

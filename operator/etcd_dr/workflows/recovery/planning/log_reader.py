@@ -76,7 +76,7 @@ class _LogReadProgress:
         self._recording_id = requested.segments[0].recording_id if requested.segments else requested.snapshot.id
         self._sha256 = hashlib.sha256()
         self.revision = revision_of(requested.snapshot)
-        self.at: datetime = requested.snapshot.taken_at
+        self.at = requested.start_at
         self.changes = 0
         self.size_bytes = 0
 
