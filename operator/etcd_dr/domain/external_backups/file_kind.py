@@ -122,6 +122,10 @@ class FileKind:
         return self.content is BackupContent.ENCRYPTED
 
     @property
+    def is_archive(self) -> bool:
+        return self.format in (FileFormat.TAR, FileFormat.ZIP)
+
+    @property
     def is_layer(self) -> bool:
         return self.format in ("zstd", "age", "gzip", "zlib", "xz", "bzip2", "zip", "tar", "padded", "framed")
 
@@ -301,7 +305,7 @@ _MAGIC_PATTERNS = (
         ),
     ),
     (
-        rb"-----BEGIN PGP MESSAGE-----|\x85[\x01-\x04].\x03|[\x84\xc1].\x03",
+        rb"-----BEGIN PGP MESSAGE-----|\x85[\x01-\x04].\x03|[\x84\xc1].\x03|[\x8c\xc3].[\x04-\x06][\x01-\x0d]",
         _unusable(
             "encrypted with OpenPGP",
             hint("Decrypt the file first:", ShellCommand("gpg --output NEW-FILE --decrypt FILE")),
@@ -331,6 +335,10 @@ _MAGIC_PATTERNS = (
         ),
     ),
     (rb"\x7fELF", _unusable("an executable")),
+    (rb"\x30\x82..[\x02\x30]", _unusable("a certificate or key in DER format")),
+    (rb"(?:\x88.|\x89..|\xc2..?)\x04[\x00\x01]", _unusable("an OpenPGP signature")),
+    # AppleDouble (._NAME), .DS_Store and Thumbs.db
+    (rb"\0\x05\x16\x07|\0\0\0\x01Bud1|\xd0\xcf\x11\xe0", _unusable("a metadata file of macOS or Windows")),
     # Every WAL starts with an 8-byte frame header, followed by a CRC record (wal/encoder.go).
     (
         rb".\x00\x00\x00\x00\x00\x00[\x00\x80-\x87]\x08\x04\x10",
