@@ -13,6 +13,7 @@ from etcd_dr.hints import hint_commands
 
 TWO_EXPLANATIONS = {
     "cluster.began_anew": 2,
+    "cluster.several_ids": 4,  # One command saves each of up to three clusters.
     "cluster.mismatch": 2,
     "data.mass_deletion": 5,
     "data.older_than_snapshot": 2,

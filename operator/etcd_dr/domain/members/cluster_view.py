@@ -1,9 +1,6 @@
 """Combines the responses of individual endpoints into one view of the cluster.
 
-- If endpoints report different cluster IDs, the cluster that owns the snapshot store is preferred, followed by the most
-  common ID. Ties go to a cluster with a leader, and then to the lower ID.
-- The member list comes from the member with the highest applied index, because membership changes are applied through
-  the Raft log. The Raft term breaks ties.
+- `identity.py` decides which endpoints belong to one cluster. If several clusters respond, the view describes the first.
 - If the member list and the Raft configuration disagree about a member's role, the Raft configuration takes precedence
   (see domain/health/membership.py).
 - If several endpoints reach the same member, the first responding endpoint is used. A gRPC proxy is used only if the
@@ -19,6 +16,7 @@ from dataclasses import dataclass, replace
 
 from etcd_dr.domain.cluster import Alarm, Member, MemberList, MemberStatus, format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.members.identity import RespondingCluster, identify_clusters
 from etcd_dr.domain.members.observation import CertificateRole, EndpointObservation, Observation, ProbeResult
 from etcd_dr.domain.members.urls import HostPort, is_loopback, same_host_port, url_host_port
 from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember, RoleEvidence, RoleMismatch
@@ -130,7 +128,8 @@ class ListedMember:
 class ClusterView:
     """The identity, membership and reachability of a cluster, derived from one health check.
 
-    - `is_certain` is false if no endpoint responded or there is a tie between cluster IDs.
+    - `clusters` has every cluster that responded. The other fields describe the first.
+    - `is_certain` is false if no endpoint responded, or if another cluster may as well be the intended one.
     - `reachable` has one endpoint per responding member, in probe order.
     - `foreign` lists endpoints of other clusters.
     - `reported_members` is etcd's member list. `members` is the same list with corrected roles for the `disputed`
@@ -139,7 +138,7 @@ class ClusterView:
 
     cluster_id: int | None
     is_certain: bool
-    cluster_ids: tuple[int, ...]
+    clusters: tuple[RespondingCluster, ...]
     members: MemberList | None
     members_from: str | None
     reachable: tuple[EndpointObservation, ...]
@@ -168,14 +167,15 @@ class ClusterView:
             for endpoint in observation.endpoints
             if endpoint.latest_status is not None
         ]
-        cluster_id, is_certain = _choose_cluster(responded, frozenset(expected_cluster_ids))
-        same_id = [endpoint for endpoint in responded if status_of(endpoint).cluster_id == cluster_id]
-        in_cluster = [endpoint for endpoint in same_id if not _was_rebootstrapped(endpoint, same_id)]
-        reachable, duplicates = _deduplicate_by_member(in_cluster)
+        expected_ids = frozenset(expected_cluster_ids)
+        clusters = identify_clusters(observation.readings, observation.rechecks, expected_ids=expected_ids)
+        cluster = clusters[0] if clusters else None
+        in_cluster = {e.endpoint: e for e in responded if cluster is not None and e.endpoint in cluster.endpoints}
+        aliases = cluster.aliases if cluster else {}
+        reachable = sorted((e for e in in_cluster.values() if e.endpoint not in aliases), key=lambda e: e.is_proxy)
+        duplicates = [(in_cluster[first], in_cluster[alias]) for alias, first in aliases.items()]
 
-        with_list = [endpoint for endpoint in reachable if endpoint.members.is_known]
-        source = max(with_list, key=_raft_progress, default=None)
-        reported = source.members.value if source else None
+        reported = cluster.newest.member_list if cluster else None
         members = None
         disputed: tuple[RoleMismatch, ...] = ()
         listed: tuple[Member, ...] = ()
@@ -190,19 +190,23 @@ class ClusterView:
 
         unreachable = tuple(endpoint for endpoint in observation.endpoints if endpoint.latest_status is None)
         return cls(
-            cluster_id=cluster_id,
-            is_certain=is_certain,
-            cluster_ids=tuple(sorted({status_of(endpoint).cluster_id for endpoint in responded})),
+            cluster_id=cluster.cluster_id if cluster else None,
+            is_certain=_stands_out(clusters, expected_ids),
+            clusters=clusters,
             members=members,
-            members_from=source.endpoint if source else None,
+            members_from=cluster.newest.endpoint if cluster and reported else None,
             reachable=tuple(reachable),
-            foreign=tuple(endpoint for endpoint in responded if endpoint not in in_cluster),
+            foreign=tuple(endpoint for endpoint in responded if endpoint.endpoint not in in_cluster),
             unreachable=unreachable,
-            duplicates=tuple(duplicates),
+            duplicates=tuple((first, alias) for first, alias in duplicates if not alias.is_proxy),
             listed=_build_listed_members(listed, reachable, unreachable),
             reported_members=reported,
             disputed=disputed,
         )
+
+    @property
+    def is_split(self) -> bool:
+        return len(self.clusters) > 1
 
     def member_id(self, endpoint: EndpointObservation) -> int:
         return status_of(endpoint).member_id
@@ -228,11 +232,6 @@ class ClusterView:
     def unlisted_unreachable(self) -> tuple[EndpointObservation, ...]:
         matched_urls = {endpoint.endpoint for row in self.listed for endpoint in row.failed_endpoints}
         return tuple(endpoint for endpoint in self.unreachable if endpoint.endpoint not in matched_urls)
-
-
-def _raft_progress(endpoint: EndpointObservation) -> tuple[int, int]:
-    status = status_of(endpoint)
-    return status.raft_applied_index, status.raft_term
 
 
 def _collect_votes(observation: Observation, misrecorded: Iterable[MisrecordedMember]) -> _Votes:
@@ -299,48 +298,13 @@ def status_of(endpoint: EndpointObservation) -> MemberStatus:
     return status
 
 
-def _choose_cluster(responded: Sequence[EndpointObservation], expected: frozenset[int]) -> tuple[int | None, bool]:
-    statuses = [status_of(endpoint) for endpoint in responded]
-    counts = Counter(status.cluster_id for status in statuses)
-    with_leader = {status.cluster_id for status in statuses if status.leader_id}
-    if not counts:
-        return None, False
-    candidates = [cluster_id for cluster_id in counts if cluster_id in expected] or list(counts)
-    best = min(candidates, key=lambda cluster_id: (-counts[cluster_id], cluster_id not in with_leader, cluster_id))
-    tied = [cluster_id for cluster_id in candidates if cluster_id != best and counts[cluster_id] == counts[best]]
-    return best, not tied
-
-
-def _was_rebootstrapped(endpoint: EndpointObservation, same_id: Sequence[EndpointObservation]) -> bool:
-    """Return whether the member belongs to a new cluster that reuses the original cluster ID.
-
-    A member that loses its data and bootstraps with its original flags gets the same member and cluster IDs as before.
-    This is detected when a leader has quorum but its member list omits a member that has more data, which cannot happen
-    within a single cluster.
-    """
-    leader = next((peer for peer in same_id if status_of(peer).member_id == status_of(endpoint).leader_id), None)
-    if leader is None or not leader.quorum_read.is_known or leader.members.value is None:
+def _stands_out(clusters: Sequence[RespondingCluster], expected_ids: Collection[int]) -> bool:
+    """Return whether the first cluster has an ID of its own, and either the store or a majority points to that ID."""
+    if not clusters:
         return False
-    listed = {member.id for member in leader.members.value.members}
-    others = [status_of(peer) for peer in same_id if status_of(peer).member_id not in listed]
-    leader_status = status_of(leader)
-    return any(
-        other.leader_id != leader_status.member_id
-        and (other.raft_applied_index, other.revision) > (leader_status.raft_applied_index, leader_status.revision)
-        for other in others
-    )
-
-
-def _deduplicate_by_member(
-    in_cluster: Sequence[EndpointObservation],
-) -> tuple[list[EndpointObservation], list[tuple[EndpointObservation, EndpointObservation]]]:
-    first: dict[int, EndpointObservation] = {}
-    duplicates = []
-    for endpoint in sorted(in_cluster, key=lambda endpoint: endpoint.is_proxy):
-        representative = first.setdefault(status_of(endpoint).member_id, endpoint)
-        if representative is not endpoint and not endpoint.is_proxy:
-            duplicates.append((representative, endpoint))
-    return list(first.values()), duplicates
+    first, *others = clusters
+    rivals = [other for other in others if other.cluster_id in expected_ids or first.cluster_id not in expected_ids]
+    return all(rival.cluster_id != first.cluster_id and len(rival.readings) < len(first.readings) for rival in rivals)
 
 
 def _build_listed_members(

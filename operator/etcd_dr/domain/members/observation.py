@@ -18,6 +18,7 @@ from typing import Any, Generic, TypeVar
 
 from etcd_dr.domain.cluster import Alarm, MemberList, MemberStatus
 from etcd_dr.domain.database import StoredVersions
+from etcd_dr.domain.members.identity import MemberReading, Recheck
 from etcd_dr.errors import Failure
 
 T = TypeVar("T")
@@ -344,9 +345,18 @@ class Observation:
     seconds: float = 0.0
     peer_certificates: tuple[PeerCertificate, ...] = ()
     local_certificates: ProbeResult[tuple[Certificate, ...]] = NOT_PROBED
+    rechecks: tuple[Recheck, ...] = ()
+
+    @property
+    def readings(self) -> tuple[MemberReading, ...]:
+        return tuple(
+            MemberReading(endpoint.endpoint, status, endpoint.members.value, endpoint.quorum_read.is_known)
+            for endpoint in self.endpoints
+            if (status := endpoint.latest_status) is not None
+        )
 
     def for_history(self) -> Observation:
-        return replace(self, peer_certificates=(), local_certificates=NOT_PROBED)
+        return replace(self, peer_certificates=(), local_certificates=NOT_PROBED, rechecks=())
 
 
 @dataclass(frozen=True, slots=True)

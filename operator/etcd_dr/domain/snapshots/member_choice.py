@@ -2,8 +2,8 @@
 
 The source member is selected as follows:
 
-1. A candidate must be configured, reachable, part of the expected cluster and free of CORRUPT alarms. A learner needs
-   etcd 3.4.28, 3.5.0 or later. A member with several endpoints counts once.
+1. A candidate must be configured, reachable and free of CORRUPT alarms. A learner needs etcd 3.4.28, 3.5.0 or later.
+   A member with several endpoints counts once, and a member that the cluster does not list is skipped.
 2. With quorum, a candidate must have caught up with the cluster's revision, so that the snapshot contains all
    previously acknowledged writes (etcd #14412). To minimize the impact, learners are preferred, then followers, then
    the leader. Ties are broken by configuration order.
@@ -22,7 +22,7 @@ import re
 from dataclasses import dataclass, replace
 from enum import IntEnum
 
-from etcd_dr.domain.cluster import Member, MemberStatus, format_etcd_id
+from etcd_dr.domain.cluster import Member, MemberStatus
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.platforms import platform_of_source
 from etcd_dr.domain.text import format_count
@@ -48,7 +48,8 @@ class ObservedMember:
     """The result of querying one endpoint. Either `status` or `failure` is set.
 
     `revision` is the highest revision that the member reported. Automatically discovered endpoints are used only for
-    verification, never as a snapshot source.
+    verification, never as a snapshot source. `exclusion` is set if the endpoint is a source only on request, because it
+    duplicates another endpoint or its member is not listed (see `domain/members/identity.py`).
     """
 
     endpoint: str
@@ -57,6 +58,9 @@ class ObservedMember:
     revision: int = 0
     failure: Failure | None = None
     is_configured: bool = True
+    exclusion: str = ""
+    has_quorum_read: bool = True
+    """Whether this endpoint completed a linearizable read."""
 
     @property
     def label(self) -> str:
@@ -75,6 +79,11 @@ class ObservedMember:
     @property
     def version(self) -> EtcdVersion | None:
         return EtcdVersion.parse(self.status.version) if self.status else None
+
+    @property
+    def is_unconfirmed(self) -> bool:
+        """Whether neither a revision nor a linearizable read can show that the member is up to date, as on Talos."""
+        return not self.revision and not self.has_quorum_read
 
     @property
     def is_proxy(self) -> bool:
@@ -117,18 +126,17 @@ def choose_member(
     members: tuple[ObservedMember, ...],
     *,
     quorum_revision: int | None,
-    cluster_ids: frozenset[int] = frozenset(),
     max_applied_lag: int = 1000,
     requested_endpoint: str | None = None,
 ) -> MemberChoice:
-    """Rank the members as snapshot sources. If `cluster_ids` is empty, members of any cluster are accepted."""
+    """Rank the members of one cluster as snapshot sources."""
     candidates: list[RankedMember] = []
     rejected: list[RankedMember] = []
     for observed in members:
         is_selected = observed.is_configured if requested_endpoint is None else observed.endpoint == requested_endpoint
         if not is_selected:
             continue
-        rejection = _rejection_reason(observed, cluster_ids) or _duplicate_reason(observed, candidates)
+        rejection = _rejection_reason(observed) or (observed.exclusion if requested_endpoint is None else "")
         lag_reason = "" if rejection else _lag_reason(observed, quorum_revision, max_applied_lag)
         if rejection or (lag_reason and requested_endpoint is None):
             rejected.append(RankedMember(observed, rejection or lag_reason))
@@ -137,19 +145,16 @@ def choose_member(
 
     def order(candidate: RankedMember) -> tuple[bool, int, int]:
         if quorum_revision is not None:
-            return candidate.observed.is_proxy, candidate.observed.role, 0
+            return candidate.observed.is_proxy, candidate.observed.is_unconfirmed, candidate.observed.role
         return candidate.observed.is_proxy, -candidate.status.raft_applied_index, -candidate.observed.revision
 
     return MemberChoice(tuple(sorted(candidates, key=order)), tuple(rejected), quorum_revision)
 
 
-def _rejection_reason(observed: ObservedMember, cluster_ids: frozenset[int]) -> str:
+def _rejection_reason(observed: ObservedMember) -> str:
     status = observed.status
     if status is None:
         return observed.failure.message if observed.failure else "the member did not respond"
-    if cluster_ids and status.cluster_id not in cluster_ids:
-        expected = ", ".join(sorted(map(format_etcd_id, cluster_ids)))
-        return f"the member belongs to cluster {format_etcd_id(status.cluster_id)}, expected {expected}"
     version = observed.version
     if status.is_learner and version is not None and not version.learner_serves_snapshots:
         return f"a learner on etcd {version} cannot serve snapshots (requires 3.4.28, 3.5.0 or later)"
@@ -158,13 +163,6 @@ def _rejection_reason(observed: ObservedMember, cluster_ids: frozenset[int]) -> 
     if alarmed and observed.is_proxy:
         return "the endpoint is a gRPC proxy and may forward the request to a member that has a CORRUPT alarm"
     return "the member has a CORRUPT alarm" if status.member_id in alarmed else ""
-
-
-def _duplicate_reason(observed: ObservedMember, candidates: list[RankedMember]) -> str:
-    for candidate in candidates:
-        if observed.id and observed.id == candidate.status.member_id:
-            return f"same member as {candidate.observed.endpoint}"
-    return ""
 
 
 def _lag_reason(observed: ObservedMember, quorum_revision: int | None, max_applied_lag: int) -> str:
@@ -211,6 +209,8 @@ def _candidate(observed: ObservedMember, quorum_revision: int | None, lag_reason
             "because no quorum was reachable"
         )
         reason = f"{observed.role.label}, at {_progress(observed)}, no quorum"
+    elif observed.is_unconfirmed:
+        reason = f"{observed.role.label}, not confirmed to be up to date"
     else:
         reason = f"{observed.role.label}, up to date ({_progress(observed)})"
     if observed.is_proxy:

@@ -26,7 +26,9 @@ from etcd_dr.domain.changes.payload import PayloadWriter
 from etcd_dr.domain.changes.recording import IDLE_SEGMENT_INTERVAL, RecordedEnd, fingerprint_revision
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.snapshots.cluster_choice import find_stored_cluster, several_clusters_error
 from etcd_dr.domain.snapshots.member_choice import SourceRole, choose_member
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, NoUsableMember, RevisionUnavailable
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock
@@ -299,13 +301,25 @@ _LEASE_QUERY_BUDGET_SECONDS = 0.5
 _MAX_FAILED_POLLS = 3
 
 
-def choose_source(connector: EtcdConnector, *, deadline: float, failed_endpoint: str = "") -> str:
+def choose_source(
+    connector: EtcdConnector, *, deadline: float, failed_endpoint: str = "", latest: Snapshot | None = None
+) -> str:
     """Return the endpoint of the member to watch.
 
     Followers are preferred because the leader has the highest load. Learners do not serve watches, and
     `failed_endpoint` is used only as a last resort. Raises NoUsableMember if no member is suitable.
+
+    If the endpoints belong to several clusters, only the cluster of the store's `latest` snapshot is watched. Raises
+    ForeignCluster if that cluster cannot be identified.
     """
-    with observe_members(connector, deadline=deadline) as live:
+    with observe_members(connector, deadline=deadline) as observed:
+        live = observed
+        if observed.parts:
+            configured = observed.configured_clusters
+            cluster = configured[0] if len(configured) == 1 else find_stored_cluster(configured, latest)
+            if cluster is None:
+                raise several_clusters_error(observed.clusters)
+            live = observed.select(cluster)
         choice = choose_member(live.members, quorum_revision=live.quorum_revision)
     usable = [
         candidate.observed for candidate in choice.candidates if candidate.observed.role is not SourceRole.LEARNER
@@ -324,7 +338,7 @@ def choose_source(connector: EtcdConnector, *, deadline: float, failed_endpoint:
             f"cannot start a watch on any member ({reasons or 'no quorum responded'})",
             next_step=hint("Check the health of the members:", ShellCommand("etcd-dr status health")),
         )
-    return min(usable, key=lambda observed: observed.endpoint == failed_endpoint).endpoint
+    return min(usable, key=lambda member: member.endpoint == failed_endpoint).endpoint
 
 
 @dataclass(frozen=True, slots=True)

@@ -407,7 +407,7 @@ class _BackupScan:
             common_members = [
                 member for member in live.members if member.id is not None and format_etcd_id(member.id) in ids
             ]
-            if len(live.cluster_ids) != 1 or not common_members:
+            if live.cluster_id is None or not common_members:
                 return None
             first = min(
                 common_members, key=lambda member: member.status is not None and member.status.leader_id == member.id
@@ -425,7 +425,7 @@ class _BackupScan:
                 file,
                 status,
                 live,
-                cluster_id=next(iter(live.cluster_ids)),
+                cluster_id=live.cluster_id,
                 source_id=None,
                 limits=dependencies.limits,
                 context=dependencies.context,

@@ -4,7 +4,8 @@ Even if requests hang or fail, probing finishes within the per-member timeout pl
 twice as long if a member without a configured endpoint is discovered. Requests still pending at the deadline are
 recorded as `etcd.timeout` failures.
 
-HashKV is never called, because it blocks the member's reads and writes.
+If the responses leave in doubt whether two endpoints belong to one cluster, those endpoints are read again, within one
+more timeout (recheck_identity.py). Only that step calls HashKV, which blocks the member's reads and writes.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from urllib.parse import urlsplit
 from etcd_dr.concurrency import UniqueTasks
 from etcd_dr.domain.cluster import Member, MemberList
 from etcd_dr.domain.members.cluster_view import ClusterView, ListedMember
+from etcd_dr.domain.members.identity import Recheck, pairs_to_recheck
 from etcd_dr.domain.members.observation import (
     NOT_PROBED,
     Certificate,
@@ -39,6 +41,7 @@ from etcd_dr.errors import EtcdDrError, Failure, MemberTimeout, MemberUnreachabl
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.etcd import EtcdConnector, EtcdMember, MemberProbe
 from etcd_dr.workflows.health.observe_members import read_with_quorum
+from etcd_dr.workflows.health.recheck_identity import recheck_identities
 
 _MIN_TIMEOUT_SECONDS = 0.1
 _GRACE_SECONDS = 0.7  # An adapter may take an extra half second to diagnose a timeout.
@@ -74,15 +77,15 @@ class _EndpointProbe:
     is_configured: bool
     deadline: float
     tasks: dict[str, _Task] = field(default_factory=dict)
+    member: EtcdMember | None = None
     _results: dict[str, ProbeResult[Any]] = field(default_factory=dict)
     _http: HttpProbe = field(default_factory=HttpProbe)
     _addresses: tuple[str, ...] = ()
-    _member: EtcdMember | None = None
 
     def start(self, *, on_list: Callable[[MemberList], None]) -> None:
         """Start the probe threads. One of them calls `on_list` when it receives the member list."""
         try:
-            member = self._member = self.observer.connector.connect(self.endpoint)
+            member = self.member = self.observer.connector.connect(self.endpoint)
         except EtcdDrError as error:
             self.fail(Failure.of(error))
         else:
@@ -114,8 +117,8 @@ class _EndpointProbe:
 
     def close(self) -> None:
         """Close the connection and cancel its pending calls. This method is idempotent."""
-        if self._member is not None:
-            self._member.close()
+        if self.member is not None:
+            self.member.close()
 
     def _start_task(self, name: str, task: Callable[[], None]) -> None:
         self.tasks[name] = self.observer.tasks.start(f"{name} {self.endpoint}", task)
@@ -282,6 +285,7 @@ class ClusterObserver:
             tasks = [task for probe in probes for task in probe.tasks.values()]
             self._wait([*tasks, *(peers.tasks() if peers else ())], until=until + _GRACE_SECONDS)
             endpoints = tuple(probe.collect() for probe in probes)
+            rechecks = self._recheck(Observation(taken_at, endpoints), probes)
         finally:
             for probe in probes:
                 probe.close()
@@ -291,7 +295,21 @@ class ClusterObserver:
             seconds=self.clock.monotonic() - started,
             peer_certificates=peers.collect() if peers else (),
             local_certificates=client_certificates,
+            rechecks=rechecks,
         )
+
+    def _recheck(self, observation: Observation, probes: Sequence[_EndpointProbe]) -> tuple[Recheck, ...]:
+        readings = observation.readings
+        if not pairs_to_recheck(readings):
+            return ()
+        connections = {probe.endpoint: probe.member for probe in probes if probe.member is not None}
+        deadline = self.options.deadline_seconds
+        rechecks: list[Recheck] = []
+        task = self.tasks.start(
+            "recheck", lambda: rechecks.extend(recheck_identities(readings, connections, deadline=deadline))
+        )
+        self._wait([task], until=self.clock.monotonic() + deadline + _GRACE_SECONDS)
+        return tuple(rechecks)
 
     def _wait(self, tasks: Sequence[_Task], *, until: float) -> None:
         wait([task for task in tasks if task is not None], until - self.clock.monotonic())

@@ -15,9 +15,11 @@ from dataclasses import dataclass, replace
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import MemberList
+from etcd_dr.domain.members.identity import MemberReading, RespondingCluster, identify_clusters
 from etcd_dr.domain.snapshots.member_choice import ObservedMember
 from etcd_dr.errors import AccessDenied, EtcdError, Failure, MemberTimeout, MemberUnreachable, TlsRefused
 from etcd_dr.ports.etcd import EtcdConnector, EtcdMember
+from etcd_dr.workflows.health.recheck_identity import recheck_identities
 
 _PARALLEL_MEMBERS = 9
 _CATCH_UP_TRIES = 3
@@ -45,22 +47,40 @@ class LiveCluster:
     """The observed members of a cluster and the open connections to them.
 
     `quorum_revision` is None if no member completed a linearizable read.
+
+    If the endpoints belong to several clusters, `parts` has one entry for each. The combination then has no member list,
+    quorum or `identity`, so a caller must select a part.
     """
 
     members: tuple[ObservedMember, ...]
     member_list: MemberList | None
     quorum_revision: int | None
     connections: dict[str, EtcdMember]
+    identity: RespondingCluster | None = None
+    parts: tuple[LiveCluster, ...] = ()
+
+    @property
+    def clusters(self) -> tuple[RespondingCluster, ...]:
+        return tuple(part.identity for part in self.parts or (self,) if part.identity is not None)
+
+    @property
+    def configured_clusters(self) -> tuple[RespondingCluster, ...]:
+        """The clusters that have a configured endpoint. The others were found only through a member list."""
+        configured = {member.endpoint for member in self.members if member.is_configured}
+        return tuple(cluster for cluster in self.clusters if not configured.isdisjoint(cluster.endpoints))
+
+    @property
+    def cluster_id(self) -> int | None:
+        """The cluster's ID, or None unless exactly one cluster responded."""
+        return self.identity.cluster_id if self.identity is not None else None
+
+    def select(self, cluster: RespondingCluster) -> LiveCluster:
+        return next((part for part in self.parts if part.identity is cluster), self)
 
     @property
     def voter_count(self) -> int:
         responding = sum(member.status is not None and not member.status.is_learner for member in self.members)
         return max(responding, len(self.member_list.voters) if self.member_list else 0)
-
-    @property
-    def cluster_ids(self) -> frozenset[int]:
-        """The cluster IDs reported by the configured endpoints. More than one ID indicates a problem."""
-        return frozenset(member.status.cluster_id for member in self.members if member.status and member.is_configured)
 
     def close_connections(self) -> None:
         """Close all connections and cancel their calls, which unblocks any thread that is waiting for a member."""
@@ -99,28 +119,42 @@ def observe_members(
 
         extra_endpoints = [extra_endpoint] if extra_endpoint else []
         responses = query_all([*extra_endpoints, *connector.endpoints], is_configured=True)
-        with_list = [response for response in responses if response.member_list is not None]
-        # A member that has a leader has the most recent member list.
-        with_leader = [
-            response
-            for response in with_list
-            if response.observed.status is not None and response.observed.status.leader_id
-        ]
-        member_list = next((response.member_list for response in [*with_leader, *with_list]), None)
-        responses += query_all(_undiscovered_endpoints(member_list, responses), is_configured=False)
-        quorum_revision = min(
-            (response.quorum_revision for response in responses if response.quorum_revision is not None), default=None
-        )
-        members = [
-            _refresh_if_lagging(response.observed, quorum_revision, connections, deadline=deadline)
-            for response in responses
-        ]
-        if member_list is not None:
-            members = [
-                replace(member, member=member_list.by_id(member.id)) if member.id is not None else member
-                for member in members
-            ]
-        yield LiveCluster(tuple(members), member_list, quorum_revision, connections)
+        responses += query_all(_undiscovered_endpoints(responses), is_configured=False)
+        readings = _readings(responses)
+        clusters = identify_clusters(readings, recheck_identities(readings, connections, deadline=deadline))
+        parts = tuple(_live_cluster(cluster, responses, connections, deadline=deadline) for cluster in clusters)
+        members = tuple(response.observed for response in responses)
+        yield parts[0] if len(parts) == 1 else LiveCluster(members, None, None, connections, parts=parts)
+
+
+def _readings(responses: Iterable[_MemberResponse]) -> list[MemberReading]:
+    return [
+        MemberReading(response.observed.endpoint, status, response.member_list, response.quorum_revision is not None)
+        for response in responses
+        if (status := response.observed.status) is not None
+    ]
+
+
+def _live_cluster(
+    cluster: RespondingCluster,
+    responses: Sequence[_MemberResponse],
+    connections: dict[str, EtcdMember],
+    *,
+    deadline: float,
+) -> LiveCluster:
+    """Combine the responses of one cluster with those of the endpoints that failed."""
+    own = [r for r in responses if r.observed.status is None or r.observed.endpoint in cluster.endpoints]
+    quorum_revision = min((r.quorum_revision for r in own if r.quorum_revision is not None), default=None)
+    member_list = cluster.newest.member_list
+    exclusions = {alias: f"same member as {first}" for alias, first in cluster.aliases.items()}
+    if cluster.newest.is_current:
+        exclusions |= dict.fromkeys(cluster.unlisted, "the member is not in the cluster's member list")
+    members = []
+    for response in own:
+        observed = _refresh_if_lagging(response.observed, quorum_revision, connections, deadline=deadline)
+        entry = member_list.by_id(observed.id) if member_list is not None and observed.id is not None else None
+        members.append(replace(observed, member=entry, exclusion=exclusions.get(observed.endpoint, "")))
+    return LiveCluster(tuple(members), member_list, quorum_revision, connections, identity=cluster)
 
 
 def _query_member(endpoint: str, member: EtcdMember, *, deadline: float) -> _MemberResponse:
@@ -138,7 +172,8 @@ def _query_member(endpoint: str, member: EtcdMember, *, deadline: float) -> _Mem
     except EtcdError:  # The member has no quorum, has no leader or is a learner. Its status has the details.
         pass
     status = member.status(deadline=deadline)
-    observed = ObservedMember(endpoint, status, revision=max(status.revision, read_revision or 0))
+    revision = max(status.revision, read_revision or 0)
+    observed = ObservedMember(endpoint, status, revision=revision, has_quorum_read=read_revision is not None)
     if status.via_proxy:
         return _MemberResponse(observed.as_proxy(), _list_through_proxy(member, deadline=deadline), read_revision)
     member_list = None if status.is_learner else member.member_list(linearizable=False, deadline=deadline)
@@ -174,9 +209,12 @@ def _refresh_if_lagging(
     return observed.as_proxy() if observed.is_proxy else observed
 
 
-def _undiscovered_endpoints(member_list: MemberList | None, responses: Sequence[_MemberResponse]) -> Iterator[str]:
+def _undiscovered_endpoints(responses: Sequence[_MemberResponse]) -> Iterator[str]:
+    listed = dict.fromkeys(
+        member for cluster in identify_clusters(_readings(responses)) for member in cluster.newest.members
+    )
     responding_ids = {response.observed.id for response in responses}
     queried_endpoints = {response.observed.endpoint for response in responses}
-    for member in member_list.members if member_list else ():
+    for member in listed:
         if member.id not in responding_ids and member.client_urls and member.client_urls[0] not in queried_endpoints:
             yield member.client_urls[0]

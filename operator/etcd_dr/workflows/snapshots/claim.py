@@ -24,8 +24,7 @@ from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.errors import ConfigError, ForeignCluster, LocalStorageFull, ObjectExists, ObjectLocked
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.clusters import load_marker_record, read_marker
-from etcd_dr.workflows.health.observe_members import LiveCluster
+from etcd_dr.workflows.clusters import load_marker_record
 from etcd_dr.workflows.markers import read_combined_marker, write_marker_extension
 from etcd_dr.workflows.snapshots.ancestry import NewDatabase, Predecessors
 from etcd_dr.workflows.snapshots.catalog import read_catalog
@@ -99,36 +98,6 @@ def _update_marker(archive: Archive, marker: ClusterMarker) -> bool:
         write_marker_extension(archive, marker)
         return False
     return True
-
-
-def allowed_cluster_ids(archive: Archive, live: LiveCluster, *, requested_id: int | None) -> frozenset[int]:
-    """Return the cluster IDs allowed as snapshot sources. An empty set allows any ID.
-
-    If the endpoints span several clusters, select one by `requested_id`, falling back to the store's ownership marker.
-    Raises ForeignCluster if neither identifies a cluster.
-    """
-    if len(live.cluster_ids) < 2:
-        return frozenset()
-    if requested_id in live.cluster_ids:
-        return frozenset({requested_id})
-    marker = read_marker(archive)
-    known_ids = {
-        cluster_id
-        for cluster_id in live.cluster_ids
-        if marker is not None and format_etcd_id(cluster_id) in marker.etcd_cluster_ids
-    }
-    if len(known_ids) != 1:
-        live_ids = ", ".join(sorted(map(format_etcd_id, live.cluster_ids)))
-        raise ForeignCluster(
-            f"the endpoints point to {len(live.cluster_ids)} different clusters: {live_ids}",
-            subject=archive.cluster,
-            next_step=hint(
-                "Specify the endpoints of one cluster only. Check which cluster each endpoint belongs to:",
-                ShellCommand("etcd-dr members"),
-            ),
-            context={"found": live_ids},
-        )
-    return frozenset(known_ids)
 
 
 def claim_by_id(

@@ -3,7 +3,7 @@
 1. Check that the snapshot can be encrypted and signed.
 2. Collect the control-plane files, if any are configured (control_plane_files.py), and read the earlier backups
    (ancestry.py).
-3. Query the members and choose the source member (domain/snapshots/member_choice.py).
+3. Query the members, and choose the cluster (source_cluster.py) and the member (domain/snapshots/member_choice.py).
 4. Use the cluster ID to check that the store prefix belongs to this cluster (claim.py). Before step 6, ownership is
    also checked against the content of the database.
 5. Request a snapshot from each member in turn until one succeeds (attempt.py). Verify the control-plane files against
@@ -80,7 +80,7 @@ from etcd_dr.workflows.snapshots.attempt import (
     SnapshotAttempt,
     SnapshotHooks,
 )
-from etcd_dr.workflows.snapshots.claim import PrefixClaim, allowed_cluster_ids, claim_by_id
+from etcd_dr.workflows.snapshots.claim import PrefixClaim, claim_by_id
 from etcd_dr.workflows.snapshots.commit import (
     commit_snapshot,
     database_facts,
@@ -92,6 +92,7 @@ from etcd_dr.workflows.snapshots.expectations import find_expectations
 from etcd_dr.workflows.snapshots.key_files import try_key_files
 from etcd_dr.workflows.snapshots.original import is_original_running
 from etcd_dr.workflows.snapshots.reprovision_check import with_reprovision_check
+from etcd_dr.workflows.snapshots.source_cluster import SourceCluster, choose_source_cluster
 from etcd_dr.workflows.snapshots.verify import VerifyDependencies
 
 RECOVERY_REASON = "recovery"
@@ -124,8 +125,9 @@ class TakeSnapshotRequest:
     """The parameters for taking a snapshot.
 
     `reason` is recorded in the manifest. `endpoint` selects the source member, which is chosen automatically by
-    default. If the endpoints belong to different clusters, `cluster_id` selects which one to back up. It defaults to
-    the cluster recorded in the store. `accept_new_cluster_id` also accepts the cluster's data as its wanted history,
+    default. If the endpoints belong to different clusters, `endpoint` or `cluster_id` selects the cluster, and the
+    default is the cluster that the store belongs to.
+    `accept_new_cluster_id` also accepts the cluster's data as its wanted history,
     unless `is_data_chosen` is false.
     """
 
@@ -206,6 +208,7 @@ class _SnapshotRun:
     has_v2_keys: bool = False
     claim: PrefixClaim | None = None
     predecessors: Predecessors = field(init=False)
+    source_cluster: SourceCluster = field(init=False)
     claim_warnings: tuple[str, ...] = ()
     endpoints: Mapping[int, str] = field(default_factory=dict)
     """The configured endpoint of each member that responded."""
@@ -216,7 +219,7 @@ class _SnapshotRun:
         self.control_plane_files = self._gather_control_plane_files()  # 2
         self.predecessors = Predecessors.read(self.dependencies.archive)
         choice, member_list, received = self._receive()  # 3 to 5
-        self.warnings += received.source.warnings
+        self.warnings += (*self.source_cluster.warnings, *received.source.warnings)
         snapshot = self._commit(received, member_list, quorum_revision=choice.quorum_revision)  # 6
         return SnapshotOutcome(
             snapshot=snapshot,
@@ -242,9 +245,10 @@ class _SnapshotRun:
                 self.dependencies.connector,
                 deadline=self.dependencies.limits.call_deadline,
                 extra_endpoint=self.request.endpoint,
-            ) as live:
+            ) as observed:
+                live = self._choose_cluster(observed)  # 3
                 try:
-                    choice = self._choose(live)  # 3
+                    choice = self._choose(live)
                 except EtcdError as error:
                     raise connection_error or error from error.__cause__
                 self.claim = claim_by_id(
@@ -290,11 +294,22 @@ class _SnapshotRun:
         self.phases.append(Phase("gathering companions", self._seconds_since(started), gathered.total_bytes))
         return gathered
 
+    def _choose_cluster(self, observed: LiveCluster) -> LiveCluster:
+        self.source_cluster = choose_source_cluster(
+            observed,
+            self.dependencies.archive,
+            latest=self.predecessors.catalog.newest_verified,
+            endpoint=self.request.endpoint,
+            cluster_id=self.request.cluster_id,
+        )
+        for warning in self.source_cluster.warnings:
+            self.dependencies.archive.emit("snapshot.warning", level="warning", reason=warning)
+        return self.source_cluster.live
+
     def _choose(self, live: LiveCluster) -> MemberChoice:
         choice = choose_member(
             live.members,
             quorum_revision=live.quorum_revision,
-            cluster_ids=allowed_cluster_ids(self.dependencies.archive, live, requested_id=self.request.cluster_id),
             max_applied_lag=self.dependencies.limits.max_applied_lag,
             requested_endpoint=self.request.endpoint,
         )
@@ -347,7 +362,8 @@ class _SnapshotRun:
         snapshot_id = SnapshotId.create(context.clock.now(), context.tokens.token())
         is_unknown_cluster = self.claim is not None and self.claim.rejection is not None
         inspect = partial(self._inspect_database, etcd_version=candidate.status.version)
-        hooks = replace(self.hooks, inspect=inspect, inspects_before_upload=is_unknown_cluster)
+        is_in_doubt = is_unknown_cluster or self.source_cluster.must_continue is not None
+        hooks = replace(self.hooks, inspect=inspect, inspects_before_upload=is_in_doubt)
         return SnapshotAttempt(self.dependencies, hooks, snapshot_id, candidate, live).run()
 
     def _inspect_database(self, plain: Path, *, etcd_version: str) -> None:
@@ -355,6 +371,7 @@ class _SnapshotRun:
         self.expects = find_expectations(plain, cluster=cluster, login=None, context=self.dependencies.context)
         with boltdb.open_versions(plain, in_place=False) as versions:
             database = NewDatabase(plain, versions, self.expects.content)
+            self.source_cluster.confirm(database)
             if self.claim is not None:
                 self.claim_warnings = self.claim.confirm(database, self.predecessors)
             self.predecessors.compare(database)

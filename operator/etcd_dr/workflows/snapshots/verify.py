@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from etcd_dr.domain.cluster import parse_etcd_id
 from etcd_dr.domain.database import DatabaseStatus
+from etcd_dr.domain.members.several_clusters import describe_clusters
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -277,9 +278,15 @@ class _VerificationRun:
                 SkippedVerification(VerificationLevel.CONSISTENT, "etcd.none", "no etcd endpoints were specified")
             )
             return
-        with observe_members(dependencies.etcd, deadline=dependencies.limits.call_deadline) as live:
+        with observe_members(dependencies.etcd, deadline=dependencies.limits.call_deadline) as observed:
             cluster_id = parse_etcd_id(source.cluster_id)
-            if cluster_id is None or cluster_id not in live.cluster_ids:
+            clusters = [cluster for cluster in observed.configured_clusters if cluster.cluster_id == cluster_id]
+            if len(clusters) > 1:  # The hashes of the wrong cluster would condemn a good snapshot.
+                reason = describe_clusters(clusters)
+                self.skipped.append(SkippedVerification(VerificationLevel.CONSISTENT, "etcd.foreign_cluster", reason))
+                return
+            live = observed.select(clusters[0]) if clusters else observed
+            if cluster_id is None or not clusters:
                 code = "etcd.foreign_cluster"
                 reason = (
                     f"no member of cluster {source.cluster_id} responded"

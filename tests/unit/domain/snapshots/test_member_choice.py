@@ -40,7 +40,7 @@ M2 = member(2)
 M3 = member(3)
 LEARNER = member(4, is_learner=True)
 DEAD = ObservedMember("https://m2:2379", failure=Failure("etcd.unreachable", "connection refused"))
-ALIAS = replace(M2, endpoint="https://alias:2379")
+ALIAS = replace(M2, endpoint="https://alias:2379", exclusion="same member as https://m2:2379")
 ALARMED = [member(number, errors=("memberID:2 alarm:CORRUPT ",)) for number in (1, 2, 3)]
 
 
@@ -57,7 +57,6 @@ def names(choice: MemberChoice) -> list[str]:
         pytest.param([M1, member(2, raft_index=5000)], ["m1"], "4500", id="unapplied entries"),
         pytest.param(ALARMED, ["m3", "m1"], "CORRUPT", id="CORRUPT alarm excludes only the affected member"),
         pytest.param([member(2, errors=("memberID:2 alarm:NOSPACE ",))], ["m2"], None, id="NOSPACE alarm"),
-        pytest.param([M1, member(2, cluster_id=0xBAD)], ["m1"], "bad", id="member of another cluster"),
         pytest.param([M2, ALIAS], ["m2"], "https://m2:2379", id="two endpoints of one member"),
         pytest.param([M1, replace(M3, is_configured=False)], ["m1"], None, id="endpoint is not configured"),
         pytest.param([M1, DEAD], ["m1"], "connection refused", id="unreachable member"),
@@ -67,7 +66,7 @@ def names(choice: MemberChoice) -> list[str]:
 def test_orders_and_filters_candidates(
     members: list[ObservedMember], candidates: list[str], rejection_reason: str | None
 ) -> None:
-    choice = choose_member(tuple(members), quorum_revision=100, cluster_ids=frozenset({CLUSTER}))
+    choice = choose_member(tuple(members), quorum_revision=100)
 
     assert names(choice) == candidates
     if rejection_reason is not None:
@@ -79,7 +78,7 @@ def test_orders_and_filters_candidates(
 def test_tries_a_learner_whose_version_may_serve_snapshots(version: str) -> None:
     learner = member(4, is_learner=True, version=version)
 
-    choice = choose_member((M1, learner), quorum_revision=100, cluster_ids=frozenset({CLUSTER}))
+    choice = choose_member((M1, learner), quorum_revision=100)
 
     assert names(choice) == ["m4", "m1"]
 

@@ -21,6 +21,7 @@ from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.members.cluster_view import active_alarms, local_faults, status_of
 from etcd_dr.domain.members.observation import EndpointObservation, increase
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, count_responses, may_be_electing
+from etcd_dr.domain.members.several_clusters import describe_clusters, resolve_hint
 from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint
@@ -293,19 +294,18 @@ def _count_leader_changes(check: ClusterCheck, endpoint: EndpointObservation) ->
         "cluster.several_ids",
         "critical",
         "The endpoints belong to more than one cluster.",
-        "Stop writing through these endpoints until you know which cluster is the correct one.",
+        "Do not wipe any node. Save each cluster, then choose the data to keep. See `etcd-dr docs runbooks/members`.",
+        "The members' IDs, member lists, leaders and Raft indexes, which are read again in order if they conflict. Equal "
+        "IDs do not prove that two endpoints belong to one cluster.",
     )
 )
-def several_ids(check: ClusterCheck) -> Iterator[RuleMatch]:
-    ids = check.view.cluster_ids
-    if len(ids) > 1:
+def several_clusters(check: ClusterCheck) -> Iterator[RuleMatch]:
+    clusters = check.view.clusters
+    if check.view.is_split:
+        ids = sorted({cluster.cluster_id for cluster in clusters})
         yield RuleMatch(
-            f"the endpoints belong to {len(ids)} different clusters",
-            hint(
-                "A member was bootstrapped or restored separately from the others. Stop writing through these "
-                "endpoints until you know which cluster is the correct one. Compare the members:",
-                ShellCommand("etcd-dr members"),
-            ),
+            describe_clusters(clusters),
+            resolve_hint(clusters),
             evidence={"cluster_ids": comma_separated(map(format_etcd_id, ids)), "is_clear": check.view.is_certain},
         )
 
@@ -347,7 +347,8 @@ def unexpected_id(check: ClusterCheck) -> Iterator[RuleMatch]:
         "endpoint.foreign",
         "critical",
         "An endpoint belongs to a different cluster than the other endpoints.",
-        "Remove the endpoint from the configuration, or replace the member that was started separately.",
+        "If the endpoint is unrelated, remove it from the configuration. Otherwise, "
+        "save its data before you replace the member.",
     )
 )
 def foreign_endpoint(check: ClusterCheck) -> Iterator[RuleMatch]:
@@ -360,12 +361,7 @@ def foreign_endpoint(check: ClusterCheck) -> Iterator[RuleMatch]:
     for endpoint in check.view.foreign:
         cluster_id = status_of(endpoint).cluster_id
         yield RuleMatch(
-            (
-                "the member has formed a separate cluster with the same cluster ID after losing its data or "
-                "starting with --force-new-cluster"
-            )
-            if cluster_id == check.view.cluster_id
-            else "the endpoint belongs to a different cluster",
+            "the endpoint belongs to a different cluster",
             hint(
                 "Do not write through this endpoint, and do not delete its data. To find out which cluster it belongs "
                 "to, list its members:",

@@ -15,6 +15,7 @@ from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.health.report import LOCAL_ONLY_URL_MESSAGE
 from etcd_dr.domain.members.observation import EndpointObservation
+from etcd_dr.domain.members.several_clusters import save_command
 from etcd_dr.domain.members.urls import same_host_port
 from etcd_dr.domain.nodes.etcd import parse_flags
 from etcd_dr.domain.nodes.report import NodeReport
@@ -148,26 +149,35 @@ def _start_or_remove_hint(check: ClusterCheck, member: Member) -> str:
     FindingCode(
         "member.not_listed",
         "warning",
-        "A member was removed from the cluster, but its process is still running.",
-        "Stop the process and move its data directory aside.",
+        "A running member is not in the cluster's member list. It was removed, or it belongs to another cluster.",
+        "Unless the finding confirms the removal, save the member's data first. Then stop the process and move its data "
+        "directory aside.",
+        "The member list, and the hashes of the member and the cluster at a common revision.",
     )
 )
 def not_listed(check: ClusterCheck) -> Iterator[RuleMatch]:
     for endpoint, status in check.view.statuses:
-        if check.view.members is not None and check.view.members.by_id(status.member_id) is None:
-            yield RuleMatch(
-                "the member was removed from the cluster, but its process is still running",
-                hint(
-                    "Stop the process and move its data directory aside. To show the current member list, run:",
-                    ShellCommand(
-                        check.commands.etcdctl(
-                            check.view.members_from or endpoint.endpoint, "member", "list", "-w", "table"
-                        )
-                    ),
-                ),
-                member=endpoint.endpoint,
-                evidence={"member_id": format_etcd_id(status.member_id), "compared_with": check.view.members_from},
+        if check.view.members is None or check.view.members.by_id(status.member_id) is not None:
+            continue
+        if endpoint.endpoint in check.view.clusters[0].removed:
+            summary = "the member was removed from the cluster, but its process is still running"
+            source = check.view.members_from or endpoint.endpoint
+            advice = hint(
+                "Stop the process and move its data directory aside. To show the current member list, run:",
+                ShellCommand(check.commands.etcdctl(source, "member", "list", "-w", "table")),
             )
+        else:
+            summary = "the member is not in the member list, so it was either removed or belongs to another cluster"
+            advice = hint(
+                "The member may have data that exists nowhere else. Save it before you change the node:",
+                save_command(endpoint.endpoint, "NEW-FILE"),
+            )
+        yield RuleMatch(
+            summary,
+            advice,
+            member=endpoint.endpoint,
+            evidence={"member_id": format_etcd_id(status.member_id), "compared_with": check.view.members_from},
+        )
 
 
 @rule.cluster(
