@@ -69,11 +69,10 @@ def identify_running_cluster(snapshot: Snapshot, *, dependencies: OwnershipDepen
             members = live.member_list.members if live.member_list is not None else ()
     except _CONNECTION_ERRORS:
         return None
-    if len(live.cluster_ids) != 1:
+    if live.cluster_id is None:
         return None
-    [cluster_id] = live.cluster_ids
     statuses = {member.endpoint: member.status for member in live.members}
-    return _compare(snapshot, cluster_id, members, live.quorum_revision, statuses, dependencies=dependencies)
+    return _compare(snapshot, live.cluster_id, members, live.quorum_revision, statuses, dependencies=dependencies)
 
 
 def identify_observed_cluster(
@@ -82,17 +81,15 @@ def identify_observed_cluster(
     """Return the same result as `identify_running_cluster`, but reuse the responses of a health check."""
     view = ClusterView.of(observation)
     statuses = {e.endpoint: e.latest_status for e in observation.endpoints if e.is_configured}
-    cluster_ids = {status.cluster_id for status in statuses.values() if status is not None}
-    if len(cluster_ids) != 1:
+    if view.cluster_id is None or view.is_split:
         return None
-    [cluster_id] = cluster_ids
     revisions = [endpoint.quorum_read.value for endpoint in view.reachable]
     quorum_revision = min((revision for revision in revisions if revision is not None), default=None)
     if quorum_revision is not None and INITIAL_REVISION < quorum_revision < snapshot.summary.revision:
         # The snapshot may have been taken after the health check, so only a later read can show a mismatch.
         return identify_running_cluster(snapshot, dependencies=dependencies)
     members = view.members.members if view.members is not None else ()
-    return _compare(snapshot, cluster_id, members, quorum_revision, statuses, dependencies=dependencies)
+    return _compare(snapshot, view.cluster_id, members, quorum_revision, statuses, dependencies=dependencies)
 
 
 def _compare(
