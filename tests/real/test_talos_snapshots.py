@@ -260,6 +260,7 @@ def test_saves_a_snapshot_without_quorum_and_warns(talos_simulator: StartSimulat
 
     assert saved["snapshot"]["level"] == "intact"
     assert any("no quorum" in warning for warning in saved["warnings"])
+    assert saved["snapshot"]["current_at"] is None
 
 
 def test_disaster_copy_is_restorable_if_etcd_does_not_respond(harness: TalosHarness, stock_tools: StockTools) -> None:
@@ -271,6 +272,7 @@ def test_disaster_copy_is_restorable_if_etcd_does_not_respond(harness: TalosHarn
     saved = save_snapshot(harness, file, "--from-data-dir", role=ADMIN, nodes=harness.simulator.addresses)
 
     assert saved["snapshot"]["reason"] == "disaster-copy"
+    assert saved["snapshot"]["current_at"] is None
     assert saved["snapshot"]["level"] == "intact"
     assert len(saved["copies"]) == 3
     stock_tools.etcdutl("snapshot", "restore", file, "--data-dir", harness.directory / "restored")

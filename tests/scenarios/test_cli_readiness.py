@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -36,7 +36,7 @@ def cli(tmp_path: Path) -> CommandLine:
     (tmp_path / "password").write_text("very secret")
     (tmp_path / "etcd.db").write_bytes(snapshot_file(EtcdDatabase.with_keys(30).to_bytes()))
     cli = CommandLine(tmp_path, {"PATH": ""})
-    assert cli("snapshot", "import", tmp_path / "etcd.db").status == 0
+    assert cli("snapshot", "import", "--taken-at", datetime.now(UTC).isoformat(), tmp_path / "etcd.db").status == 0
     return cli
 
 

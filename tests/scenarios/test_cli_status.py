@@ -50,7 +50,7 @@ def cli(tmp_path: Path) -> CommandLine:
     cli = CommandLine(tmp_path, {"PATH": "", "XDG_STATE_HOME": str(tmp_path / "state")})
     configure(cli, "prod")
     (tmp_path / "etcd.db").write_bytes(snapshot_file(EtcdDatabase.with_keys(30).to_bytes()))
-    assert cli("snapshot", "import", tmp_path / "etcd.db").status == 0
+    assert cli("snapshot", "import", "--taken-at", datetime.now(UTC).isoformat(), tmp_path / "etcd.db").status == 0
     return cli
 
 

@@ -77,6 +77,7 @@ class RecordingStart:
       revision, or at the oldest available revision if `includes_history` is set.
     - `base_id` identifies the base snapshot, or is None if there is none yet.
     - `base_at` is the base snapshot's timestamp. It is set only for a new recording.
+    - `current_at` is the last time at which `end` was known to be the cluster's revision.
     """
 
     end: RecordedEnd | None = None
@@ -85,13 +86,14 @@ class RecordingStart:
     until: datetime | None = None
     base_at: datetime | None = None
     includes_history: bool = False
+    current_at: datetime | None = None
 
     @classmethod
     def from_snapshot(cls, snapshot: Snapshot) -> RecordingStart:
         manifest = snapshot.manifest
         index = manifest.database.consistent_index or 0
         end = RecordedEnd(revision_of(snapshot), manifest.source.cluster_id or "", raft_index=index)
-        return cls(end, snapshot.id, base_at=snapshot.taken_at)
+        return cls(end, snapshot.id, base_at=snapshot.taken_at, current_at=snapshot.current_at)
 
 
 class ChangeRecording(BackgroundLoop):
@@ -181,7 +183,13 @@ class ChangeRecording(BackgroundLoop):
             store = self._failover.choose_first_store()
             log_end = find_resume_point(store.archive, self._own_recordings(read_resumable_log(store.archive)))
             if log_end is not None and not self._has_moved_since(log_end.base_snapshot_id):
-                return RecordingStart(log_end.end, log_end.base_snapshot_id, log_end.previous, log_end.until)
+                return RecordingStart(
+                    log_end.end,
+                    log_end.base_snapshot_id,
+                    log_end.previous,
+                    log_end.until,
+                    current_at=log_end.current_at,
+                )
             bases = usable_bases(scope.read_catalog(store))
         except (*UNUSABLE_SEGMENT_ERRORS, StoreError) as error:
             self.status.report_failure(error, side="storing")
@@ -327,7 +335,13 @@ class RecordingSession:
     def _read(self) -> None:
         recording = self._recording
         self._has_reported_start = False
-        self._endpoint = choose_source(recording.connector, deadline=_DEADLINE_SECONDS, failed_endpoint=self._endpoint)
+        catalog = self._scope.state.catalog
+        self._endpoint = choose_source(
+            recording.connector,
+            deadline=_DEADLINE_SECONDS,
+            failed_endpoint=self._endpoint,
+            latest=catalog.newest_verified if catalog is not None else None,
+        )
         since = self._last_revision
         if since is None and self._start.includes_history:
             since = self._find_oldest_revision()
@@ -358,7 +372,7 @@ class RecordingSession:
         if self._digests is not None:
             self._digests.reset(start.base_id, after=end.revision)
         return FeedReader(
-            ChangeRecorder(end, since=start.until, clock=self._clock),
+            ChangeRecorder(end, since=start.until, clock=self._clock, current_at=start.current_at),
             self._clock,
             self._scope.target.change_log.interval,
             on_batch=self._buffer,

@@ -170,7 +170,7 @@ def compute_rpo_history(
     breaches = 0
     gaps: list[RpoGap] = []
     for span in _split_by_change_log(
-        _spans_between_snapshots(points, started_at=started_at, until=now), points, evidence.changes
+        _spans_between_snapshots(points, objective, started_at=started_at, until=now), points, evidence.changes
     ):
         if min(span.end, until) <= max(span.start, since):
             continue
@@ -237,10 +237,11 @@ class _CoverageSpan:
 
 
 def _spans_between_snapshots(
-    points: Sequence[SnapshotTiming], *, started_at: datetime, until: datetime
+    points: Sequence[SnapshotTiming], objective: timedelta, *, started_at: datetime, until: datetime
 ) -> Iterator[_CoverageSpan]:
     start = started_at
-    current_at = min([started_at, *(point.current_at or point.taken_at for point in points[:1])])
+    # If the first snapshot has data of unknown age, the RPO is not known to have been met at any time.
+    current_at = min([started_at, *(point.current_at or point.taken_at - objective for point in points[:1])])
     for point in points:
         yield _CoverageSpan(start, point.finished_at, current_at, point.taken_at)
         start = point.finished_at

@@ -5,6 +5,7 @@
 - A dedicated thread receives the events, so that they do not queue up on the server. The calling thread closes and
   flushes batches and queries lease TTLs. When the watch is idle, it polls the cluster's revision to confirm that no
   writes were missed.
+- Only such a poll shows that the member is current. A batch whose changes arrived later has the time of the last one.
 - A batch is closed before it exceeds `MAX_BATCH_BYTES`, but a revision is never split across batches.
 - Timestamps never decrease within a recording, even if the clock is set back.
 - Changes that predate the watch are stamped with the watch's start time, as is their batch. Batches with consecutive
@@ -21,7 +22,7 @@ from datetime import UTC, datetime, timedelta
 from threading import Event, Lock
 
 from etcd_dr.concurrency import start_call
-from etcd_dr.domain.changes.change_log import ChangeLog, PreviousSegment
+from etcd_dr.domain.changes.change_log import ChangeLog, PreviousSegment, UnconfirmedEnd
 from etcd_dr.domain.changes.payload import PayloadWriter
 from etcd_dr.domain.changes.recording import IDLE_SEGMENT_INTERVAL, RecordedEnd, fingerprint_revision
 from etcd_dr.domain.cluster import format_etcd_id
@@ -50,6 +51,7 @@ class ResumePoint:
     end: RecordedEnd
     until: datetime
     previous: PreviousSegment
+    current_at: datetime
 
 
 def find_resume_point(archive: Archive, log: ChangeLog) -> ResumePoint | None:
@@ -59,13 +61,14 @@ def find_resume_point(archive: Archive, log: ChangeLog) -> ResumePoint | None:
     newest = max(span.segments, key=lambda segment: (segment.name.last, segment.name.until))
     record, previous = read_segment_header(archive, newest)
     end = RecordedEnd(record.last_revision, record.cluster_id, record.raft_term, record.raft_index, record.last_change)
-    return ResumePoint(span.recording_id, end, record.until, previous)
+    return ResumePoint(span.recording_id, end, record.until, previous, record.current_at or record.until)
 
 
 MAX_BATCH_BYTES = 8 << 20
 MAX_BUFFERED_BYTES = 8 * MAX_BATCH_BYTES
 _MIN_INTERVAL = timedelta(seconds=1)
 """The shortest idle period or gap to record, because the times in segment names are in whole seconds."""
+_MAX_AWAITED_POSITIONS = 100
 _MAX_LEASES = 100_000
 """The maximum number of lease IDs to cache. If an evicted lease appears again, its TTL is queried again.
 
@@ -76,10 +79,16 @@ The cache needs a limit, because a Kubernetes API server creates a new lease eve
 class ChangeRecorder:
     """Collects watch events into batches. This class is thread-safe.
 
-    `end` is the position to resume from. `since` is the start time of the first batch, or None if unknown.
+    `end` is the position to resume from. `since` is the start time of the first batch, or None if unknown. `current_at`
+    is the last time at which `end` was known to be the cluster's revision.
     """
 
-    def __init__(self, end: RecordedEnd, *, since: datetime | None, clock: Clock) -> None:
+    def __init__(
+        self, end: RecordedEnd, *, since: datetime | None, clock: Clock, current_at: datetime | None = None
+    ) -> None:
+        self._current_at = current_at
+        self._awaited: deque[tuple[int, datetime]] = deque(maxlen=_MAX_AWAITED_POSITIONS)
+        """The revisions that the cluster had at these times, until the watch has delivered them."""
         self._clock = clock
         self._lock = Lock()
         self._end = end
@@ -109,7 +118,7 @@ class ChangeRecorder:
 
     @property
     def known_until(self) -> datetime | None:
-        """All writes before this time are known to have been received."""
+        """The time of the last change, or of the last position that showed no missing change."""
         return self._known_until
 
     @property
@@ -161,6 +170,7 @@ class ChangeRecorder:
                 self._since = at
             if not has_missed or self._known_until is None:
                 self._known_until = at
+            self._await_revision(position.revision, at)
             self._opened_revision = position.revision
             self._opened_ms = _milliseconds(at)
             self._position = position
@@ -191,6 +201,7 @@ class ChangeRecorder:
                 self._last += 1
                 self._last_events = events
             self._known_until = now
+            self._confirm_revisions()
             if leases and not leases <= self._leases:
                 self._unknown_leases |= leases - self._leases
                 self._leases |= leases
@@ -202,6 +213,7 @@ class ChangeRecorder:
         """
         with self._lock:
             self._position = position
+            self._await_revision(position.revision, queried_at)
             if position.revision <= self._last:
                 self._known_until = self._clamp_time(queried_at)
                 # The overlapping revision may never arrive if it was compacted, but no later revision was missed.
@@ -227,9 +239,18 @@ class ChangeRecorder:
             if self._writer.changes or self._known_until - self._since >= _MIN_INTERVAL:
                 self._finish_batch()
 
+    def _await_revision(self, revision: int, at: datetime) -> None:
+        self._awaited.append((revision, at))
+        self._confirm_revisions()
+
+    def _confirm_revisions(self) -> None:
+        while self._awaited and self._awaited[0][0] <= self._last:
+            _, self._current_at = self._awaited.popleft()
+
     def _finish_batch(self) -> None:
         end = self._current_end()
         until = self._known_until or self._clock.now()
+        unconfirmed = UnconfirmedEnd.of(self._current_at, until)
         head = PayloadWriter()
         for lease_id, granted_seconds in self._lease_ttls.items():
             head.add_lease(lease_id, granted_seconds)
@@ -247,6 +268,7 @@ class ChangeRecorder:
                 raft_term=end.raft_term,
                 raft_index=end.raft_index,
                 last_change=end.last_change,
+                current_at=unconfirmed.current_at if unconfirmed is not None else None,
             )
         )
         self._since = until

@@ -31,7 +31,7 @@ class SourceConfirmation:
     _reads: list[tuple[datetime, int]] = field(default_factory=list)
 
     def before_stream(self) -> None:
-        if self.live.quorum_revision and len(self.live.cluster_ids) == 1:
+        if self.live.quorum_revision:
             self._reads.append((min(self.observed_at, self.taken_at), self.live.quorum_revision))
             if self.observed_at >= self.taken_at:
                 return

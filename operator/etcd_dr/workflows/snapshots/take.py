@@ -7,7 +7,8 @@
 4. Use the cluster ID to check that the store prefix belongs to this cluster (claim.py). Before step 6, ownership is
    also checked against the content of the database.
 5. Request a snapshot from each member in turn until one succeeds (attempt.py). Verify the control-plane files against
-   the received database, and compare the database with the change log and the live member list.
+   the received database, and compare the database with the change log and the live member list. Establish when its
+   data was last known to be current (confirmation.py).
 6. Write the control-plane files, the verification results and finally the manifest (commit.py).
 
 If the store or the local disk fails, the run stops, because trying another member would not help. The run also stops if
@@ -23,6 +24,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import Protocol
@@ -39,6 +41,7 @@ from etcd_dr.domain.retention.records import with_retention_facts
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.snapshots.ancestry import Relation
 from etcd_dr.domain.snapshots.clones import CLONE_HINT, describe_clone, describe_move
+from etcd_dr.domain.snapshots.data_age import describe_older_data
 from etcd_dr.domain.snapshots.key_files import find_key_file_problem
 from etcd_dr.domain.snapshots.manifest import ControlPlaneFilesFacts, KeyFileTrial, Manifest, SourceFacts
 from etcd_dr.domain.snapshots.member_choice import MemberChoice, RankedMember, choose_member, no_candidate_error
@@ -71,6 +74,7 @@ from etcd_dr.workflows.control_plane_files import (
 )
 from etcd_dr.workflows.defragmentation_record import await_defragmentation
 from etcd_dr.workflows.dependencies import ensure_configured
+from etcd_dr.workflows.external_backups.data_time import last_renewal_in
 from etcd_dr.workflows.health.observe_members import LiveCluster, observe_members
 from etcd_dr.workflows.snapshots.ancestry import NewDatabase, Predecessors
 from etcd_dr.workflows.snapshots.attempt import (
@@ -88,6 +92,7 @@ from etcd_dr.workflows.snapshots.commit import (
     stored_usage,
     topology_of,
 )
+from etcd_dr.workflows.snapshots.confirmation import SourceConfirmation
 from etcd_dr.workflows.snapshots.expectations import find_expectations
 from etcd_dr.workflows.snapshots.key_files import try_key_files
 from etcd_dr.workflows.snapshots.original import is_original_running
@@ -210,6 +215,10 @@ class _SnapshotRun:
     predecessors: Predecessors = field(init=False)
     source_cluster: SourceCluster = field(init=False)
     claim_warnings: tuple[str, ...] = ()
+    observed_at: datetime = field(init=False)
+    confirmed_at: datetime | None = None
+    """When a linearizable read showed the received data to be current, or None if the member may lag."""
+    renewed_at: datetime | None = None
     endpoints: Mapping[int, str] = field(default_factory=dict)
     """The configured endpoint of each member that responded."""
 
@@ -220,7 +229,7 @@ class _SnapshotRun:
         self.predecessors = Predecessors.read(self.dependencies.archive)
         choice, member_list, received = self._receive()  # 3 to 5
         self.warnings += (*self.source_cluster.warnings, *received.source.warnings)
-        snapshot = self._commit(received, member_list, quorum_revision=choice.quorum_revision)  # 6
+        snapshot = self._commit(received, member_list)  # 6
         return SnapshotOutcome(
             snapshot=snapshot,
             choice=choice,
@@ -241,6 +250,7 @@ class _SnapshotRun:
         connection_error: MemberUnreachable | None = None
         has_waited = False
         while True:
+            self.observed_at = self.dependencies.context.clock.now()
             with observe_members(
                 self.dependencies.connector,
                 deadline=self.dependencies.limits.call_deadline,
@@ -361,12 +371,16 @@ class _SnapshotRun:
             self.dependencies.archive.emit("snapshot.warning", level="warning", member=observed.label, reason=warning)
         snapshot_id = SnapshotId.create(context.clock.now(), context.tokens.token())
         is_unknown_cluster = self.claim is not None and self.claim.rejection is not None
-        inspect = partial(self._inspect_database, etcd_version=candidate.status.version)
+        confirmation = SourceConfirmation(
+            candidate, live, self.observed_at, snapshot_id.taken_at, self.dependencies.limits.call_deadline
+        )
+        confirmation.before_stream()
+        inspect = partial(self._inspect_database, etcd_version=candidate.status.version, confirmation=confirmation)
         is_in_doubt = is_unknown_cluster or self.source_cluster.must_continue is not None
         hooks = replace(self.hooks, inspect=inspect, inspects_before_upload=is_in_doubt)
         return SnapshotAttempt(self.dependencies, hooks, snapshot_id, candidate, live).run()
 
-    def _inspect_database(self, plain: Path, *, etcd_version: str) -> None:
+    def _inspect_database(self, plain: Path, *, etcd_version: str, confirmation: SourceConfirmation) -> None:
         cluster = self.dependencies.archive.cluster
         self.expects = find_expectations(plain, cluster=cluster, login=None, context=self.dependencies.context)
         with boltdb.open_versions(plain, in_place=False) as versions:
@@ -375,6 +389,8 @@ class _SnapshotRun:
             if self.claim is not None:
                 self.claim_warnings = self.claim.confirm(database, self.predecessors)
             self.predecessors.compare(database)
+            self.confirmed_at = confirmation.current_at(versions.revision)
+        self.renewed_at = None if self.confirmed_at else last_renewal_in(plain, before=confirmation.taken_at)
         if self.hooks.inspect is not None:
             self.hooks.inspect(plain)
         if self.dependencies.key_files is not None:
@@ -485,9 +501,7 @@ class _SnapshotRun:
             context={attempt.member: f"{attempt.reason} ({attempt.code})" for attempt in self.failed_attempts},
         )
 
-    def _commit(
-        self, received: ReceivedSnapshot, member_list: MemberList | None, *, quorum_revision: int | None
-    ) -> Snapshot:
+    def _commit(self, received: ReceivedSnapshot, member_list: MemberList | None) -> Snapshot:
         dependencies = self.dependencies
         gathered = self.control_plane_files
         started = dependencies.context.clock.monotonic()
@@ -504,10 +518,9 @@ class _SnapshotRun:
         if not guarantees.put_if_absent:
             self.warnings.append(f"the store does not support conditional writes: {guarantees.detail}")
             self.dependencies.archive.emit("store.unconditional_commit", level="warning", reason=guarantees.detail)
-        may_lag = quorum_revision is None or received.status.current_revision < quorum_revision
         snapshot = commit_snapshot(
             dependencies.archive,
-            self._with_ancestry(self._manifest(received, member_list, control_plane_files, may_lag=may_lag)),
+            self._with_current_at(self._with_ancestry(self._manifest(received, member_list, control_plane_files))),
             received.verifications,
             encoder=dependencies.encoder,
             confirm=self.hooks.confirm,
@@ -520,6 +533,8 @@ class _SnapshotRun:
             )
         self._warn_of_reprovision_problems(snapshot)
         self._warn_of_ancestry(snapshot)
+        if snapshot.summary.may_lag and (note := describe_older_data(snapshot)):
+            self.warnings.append(f"the snapshot's member could not be confirmed to be up to date, and {note}")
         manifest = snapshot.manifest
         if not snapshot.signature.is_acceptable:
             self.warnings.append(sign_elsewhere_hint(manifest.cluster, manifest.id))
@@ -547,6 +562,13 @@ class _SnapshotRun:
         has_diverged = is_unintended and ancestry.relation is Relation.FORKS
         manifest = manifest.replace(ancestry=ancestry, diverges_from=ancestry.parent if has_diverged else None)
         return with_retention_facts(manifest, self.predecessors.catalog, self.request.retention)
+
+    def _with_current_at(self, manifest: Manifest) -> Manifest:
+        if self.confirmed_at is None:
+            times = (self.renewed_at, self.predecessors.inherited_time(manifest))
+            return manifest.replace(current_at=max(filter(None, times), default=None))
+        confirmed_at = self.confirmed_at.replace(microsecond=0)
+        return manifest.replace(current_at=confirmed_at) if confirmed_at < manifest.taken_at else manifest
 
     def _warn_of_ancestry(self, snapshot: Snapshot) -> None:
         if snapshot.summary.is_clone:
@@ -583,8 +605,6 @@ class _SnapshotRun:
         received: ReceivedSnapshot,
         member_list: MemberList | None,
         control_plane_files: ControlPlaneFilesFacts | None,
-        *,
-        may_lag: bool,
     ) -> Manifest:
         request = self.request
         status = received.source.status
@@ -623,7 +643,7 @@ class _SnapshotRun:
             commit="conditional" if self.dependencies.archive.store.guarantees().put_if_absent else "unconditional",
             fencing=request.fencing,
             is_confirmed=request.confirms_data,
-            may_lag=may_lag,
+            may_lag=self.confirmed_at is None,
             has_v2_keys=self.has_v2_keys,
             labels=dict(request.labels),
             control_plane_files=control_plane_files,

@@ -104,6 +104,18 @@ def test_batch_contains_the_changes_since_the_previous_batch(watch: Watch) -> No
     assert [change.is_deletion for change in parse_payload(second.payload, 4)] == [True]
 
 
+def test_changes_count_as_current_only_after_a_linearizable_read(watch: Watch) -> None:
+    """A member that has stalled delivers old changes when it continues."""
+    watch.commit_and_receive(after_seconds=30)
+    [unconfirmed] = watch.drain_batches()
+    watch.commit_and_receive(after_seconds=5)
+    watch.query_position()
+    [confirmed] = watch.drain_batches()
+
+    assert unconfirmed.current_at == START_TIME
+    assert confirmed.current_at is None
+
+
 def test_missed_changes_get_the_time_of_the_reconnection(watch: Watch) -> None:
     """No batch covers the disconnected period, because the write times in it are unknown."""
     watch.commit_and_receive(after_seconds=5)
