@@ -486,15 +486,10 @@ def _parse_backup_restore_name(match: re.Match[str]) -> ParsedBackupName:
     unusable = advice = ""
     if match["kind"] == "Incr":
         unusable = "a delta snapshot of etcd-backup-restore, which contains only the changes since a full snapshot"
-        advice = f"Import the newest Full-… file before revision {int(match['first'])} instead."
+        advice = "Specify the directory that also contains the Full-… file."
     elif match["kind"] == "Chunk":
         unusable = "a chunk of an incomplete etcd-backup-restore upload"
         advice = "Import the newest Full-… file instead."
-    elif match["suffix"] == ".Z":
-        unusable = (
-            "an etcd-backup-restore snapshot compressed with Go's LZW format, which standard tools cannot decompress"
-        )
-        advice = "Set the compression policy to gzip, take a new full snapshot, and import that snapshot."
     return ParsedBackupName(
         "etcd-backup-restore",
         _from_unix(match["unix"]),
@@ -556,7 +551,7 @@ _FILE_SCHEMES: _NamingSchemes = (
     (
         (
             r"(?P<kind>Full|Incr|Chunk)-(?P<first>\d{1,19})-(?P<last>\d{1,19})-(?P<unix>\d{9,10})"
-            rf"(?P<suffix>\.gz|\.zlib|\.Z)?(?:\.final)?{_LAYER_EXTENSIONS}"
+            rf"(?:\.gz|\.zlib|\.Z)?(?:\.final)?{_LAYER_EXTENSIONS}"
         ),
         _parse_backup_restore_name,
     ),

@@ -64,8 +64,8 @@ class Decoder(Protocol):
         """Decode `stages` in reverse order, and pass at most `limit_bytes` of output to `write`.
 
         For a committed snapshot, the limit is the manifest's `database.size_bytes`. The supported stages are `zstd` and
-        `age`, plus `gzip`, `zlib`, `xz` and `bzip2` for files from other tools. `subject` identifies the object in
-        errors. Discard the output after any of these errors:
+        `age`, plus `gzip`, `zlib`, `xz`, `bzip2` and `lzw` for files from other tools. `subject` identifies the object
+        in errors. Discard the output after any of these errors:
 
         - IdentityMissing or DecryptionFailed, if no identity is available or none matches.
         - SnapshotDamaged, if the data is corrupt, is truncated, has trailing bytes or exceeds the limit.

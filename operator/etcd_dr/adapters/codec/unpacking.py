@@ -17,6 +17,7 @@ from typing import Any
 import zstandard
 
 from etcd_dr.adapters.codec.age import damaged_envelope_error
+from etcd_dr.adapters.codec.lzw import LzwDecompressor
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.domain.text import format_count
 from etcd_dr.errors import EtcdDrError, UnsupportedFormat
@@ -28,7 +29,7 @@ _ZSTD_WINDOW_BYTES = 128 << 20  # the limit of the zstd program without --long
 _XZ_MEMORY_BYTES = 256 << 20
 _ZLIB_WBITS = {"gzip": 31, "zlib": 15, "deflate": -15}
 _CONTAINER_STAGES = frozenset({"zip", "tar", "padded", "framed"})
-UNPACKABLE_STAGES = _CONTAINER_STAGES | {"zstd", "gzip", "zlib", "bzip2", "xz"}
+UNPACKABLE_STAGES = _CONTAINER_STAGES | {"zstd", "gzip", "zlib", "bzip2", "xz", "lzw"}
 
 
 class Unpacker:
@@ -219,4 +220,6 @@ def make_unpacker(stage: StageFacts, subject: str) -> Unpacker | RangeExtractor:
         return RangeExtractor(subject, stage)
     if stage.name == "zstd":
         return ZstdUnpacker(subject)
+    if stage.name == "lzw":
+        return Unpacker(subject, stage.name, LzwDecompressor, (ValueError,))
     return _make_stdlib_unpacker(subject, stage.name, stage.name)

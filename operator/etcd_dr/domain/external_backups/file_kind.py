@@ -64,6 +64,8 @@ class FileFormat(StrEnum):
     ZLIB = "zlib"
     XZ = "xz"
     BZIP2 = "bzip2"
+    LZW = "lzw"
+    """The format of Go's compress/lzw, and not that of the `compress` program."""
     ZIP = "zip"
     TAR = "tar"
     PADDED = "padded"
@@ -126,8 +128,12 @@ class FileKind:
         return self.format in (FileFormat.TAR, FileFormat.ZIP)
 
     @property
+    def is_compressed(self) -> bool:
+        return self.format in ("zstd", "gzip", "zlib", "xz", "bzip2", "lzw")
+
+    @property
     def is_layer(self) -> bool:
-        return self.format in ("zstd", "age", "gzip", "zlib", "xz", "bzip2", "zip", "tar", "padded", "framed")
+        return self.is_compressed or self.format in ("age", "zip", "tar", "padded", "framed")
 
 
 def detect_file_kind(*, head: bytes, tail: bytes, size_bytes: int) -> FileKind:
@@ -269,6 +275,8 @@ _MAGIC_PATTERNS = (
     (rb"\x1f\x8b\x08", FileKind(FileFormat.GZIP, "compressed with gzip")),
     (rb"\xfd7zXZ\x00", FileKind(FileFormat.XZ, "compressed with xz")),
     (rb"BZh[1-9](1AY&SY|\x17rE8P\x90)", FileKind(FileFormat.BZIP2, "compressed with bzip2")),
+    # LZW has no header. These are the codes for the first bytes of a database and of a delta snapshot.
+    (rb"\x00\x01\x08\x1c\x28\x90|\x00\xb7\xec\x11\x51\x86", FileKind(FileFormat.LZW, "compressed with Go's LZW")),
     (rb"PK\x03\x04|PK\x05\x06", FileKind(FileFormat.ZIP, "a zip archive")),
     (rb".{257}ustar", FileKind(FileFormat.TAR, "a tar archive")),
     (
@@ -388,8 +396,8 @@ _TEXT_PATTERNS = (
         r"\[?\s*\{\s*\"etcdEvent\"",
         _unusable(
             "a delta snapshot of etcd-backup-restore",
-            "This file contains only the changes since a full snapshot. Import the newest Full-… file that precedes "
-            "it.",
+            "This file contains only the changes since a full snapshot. Specify the directory that has both, and keep "
+            "the original file names.",
         ),
     ),
     (r"[{\[]", _unusable("a JSON document", content=BackupContent.TEXT)),

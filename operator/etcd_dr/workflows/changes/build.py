@@ -24,6 +24,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
@@ -34,7 +35,7 @@ from etcd_dr.boltdb.source import open_source
 from etcd_dr.boltdb.transactions import truncate_after_pages
 from etcd_dr.concurrency import DaemonThreadPool
 from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
-from etcd_dr.domain.changes.payload import revision_key
+from etcd_dr.domain.changes.payload import ChangeBatch, revision_key
 from etcd_dr.domain.database import lease_record
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.protobuf import to_int64
@@ -96,6 +97,25 @@ class ApplyChangesDependencies(Protocol):
 class RestorePointDependencies(ApplyChangesDependencies, Protocol):
     @property
     def scratch(self) -> ScratchSpace: ...
+
+
+class ChangeSource(Protocol):
+    """The changes that follow a snapshot. The attributes describe the last change that `parts` has yielded."""
+
+    @property
+    def revision(self) -> int: ...
+
+    @property
+    def at(self) -> datetime: ...
+
+    @property
+    def leases(self) -> Mapping[int, int]:
+        """The granted TTLs in seconds by lease ID, as far as they are known."""
+
+    def parts(self) -> Iterator[ChangeBatch]: ...
+
+    def stop(self) -> None:
+        """End the iteration early. This is called from another thread."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,9 +202,8 @@ def fetch_restore_point(
             restart=part.clear,
             on_damage=on_damage,
         )
-        built = _apply_changes(
-            restore_point, part.path, pending, context, known=known, history=history, on_written=part.flush_ahead
-        )
+        verify = partial(_verify_database, part.path, restore_point, known, context.raise_if_cancelled)
+        built = _apply_changes(part.path, pending, context, verify=verify, history=history, on_written=part.flush_ahead)
     return replace(built, path=destination)
 
 
@@ -197,10 +216,29 @@ def apply_changes(
     history: HistoryRetention = DEFAULT_HISTORY,
 ) -> RestorePointFile:
     """Apply a restore point's changes in place to `plain`, an unencrypted copy of its base snapshot."""
-    with _read_in_background(
-        ChangeReplay(restore_point, dependencies.archive, dependencies.decoder), plain.parent
-    ) as pending:
-        return _apply_changes(restore_point, plain, pending, dependencies.context, known=known, history=history)
+    context = dependencies.context
+    changes = ChangeReplay(restore_point, dependencies.archive, dependencies.decoder)
+    verify = partial(_verify_database, plain, restore_point, known, context.raise_if_cancelled)
+    with _read_in_background(changes, plain.parent) as pending:
+        return _apply_changes(plain, pending, context, verify=verify, history=history)
+
+
+def append_changes(plain: Path, changes: ChangeSource, context: Context, *, base_revision: int) -> RestorePointFile:
+    """Apply changes from outside the change log in place to `plain`, a copy of an intact snapshot.
+
+    The result has no applied Raft index. The snapshot's index would make the later revisions look like those of a
+    restored cluster, and a WAL that continues from it would be applied twice.
+    """
+
+    def verify(revision: int) -> None:
+        if problem := _find_problem(plain, base_revision, revision, context.raise_if_cancelled):
+            raise SnapshotDamaged(
+                f"the database built from the snapshot and its changes failed verification: {problem}",
+                next_step="Specify the snapshot's file to use it without the changes.",
+            )
+
+    with _read_in_background(changes, plain.parent) as pending:
+        return _apply_changes(plain, pending, context, verify=verify, history=DEFAULT_HISTORY, keep_index=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,7 +249,7 @@ class _PendingChanges:
     files in the background, because deleting them takes about half a second per million changes.
     """
 
-    changes: ChangeReplay
+    changes: ChangeSource
     records: NewRecords
     times: list[tuple[int, datetime]]
     done: Future[None]
@@ -220,7 +258,7 @@ class _PendingChanges:
 
 @contextmanager
 def _read_in_background(
-    changes: ChangeReplay, directory: Path, *, with_digest: bool = False
+    changes: ChangeSource, directory: Path, *, with_digest: bool = False
 ) -> Iterator[_PendingChanges]:
     times: list[tuple[int, datetime]] = []
 
@@ -251,13 +289,13 @@ def _read_in_background(
 
 
 def _apply_changes(
-    restore_point: RestorePoint,
     plain: Path,
     pending: _PendingChanges,
     context: Context,
     *,
-    known: Sequence[Snapshot],
+    verify: Callable[[int], None],
     history: HistoryRetention,
+    keep_index: bool = True,
     on_written: Callable[[], object] = lambda: None,
 ) -> RestorePointFile:
     changes = pending.changes
@@ -270,13 +308,12 @@ def _apply_changes(
         is_written = threading.Event()
         with _hash_in_background(plain, is_laid_out, is_written, stop) as hashed:
             if len(records):
-                _extend(plain, pending, history, laid_out=is_laid_out.set, stop=stop)
+                _extend(plain, pending, history, keep_index=keep_index, laid_out=is_laid_out.set, stop=stop)
                 pending.release_files()
             is_laid_out.set()
             is_written.set()
             on_written()
-            if restore_point.segments:
-                _verify_database(plain, restore_point, changes.revision, known, stop)
+            verify(changes.revision)
             sha256 = hashed.result()
         with plain.open("ab") as file:
             file.write(trailer := sha256.digest())
@@ -292,6 +329,7 @@ def _extend(
     pending: _PendingChanges,
     history: HistoryRetention,
     *,
+    keep_index: bool,
     laid_out: Callable[[], object],
     stop: Callable[[], object],
 ) -> None:
@@ -300,8 +338,13 @@ def _extend(
         old = OldRecords(source, records.hasher, stop=stop)
         dropped = _compacted_records(old, records.rows, pending, history)
         buckets = {b"lease": _lease_bucket(old, records.rows, pending.changes.leases)}
+        meta = dict(old.bucket(b"meta"))
         if dropped is not None:
-            buckets[b"meta"] = old.bucket(b"meta") | {b"scheduledCompactRev": revision_key(dropped.compact_revision)}
+            meta[b"scheduledCompactRev"] = revision_key(dropped.compact_revision)
+        if not keep_index:
+            meta.pop(b"consistent_index", None)
+        if meta != old.bucket(b"meta"):
+            buckets[b"meta"] = meta
         extend_database(plain, records, buckets=buckets, compaction=dropped, on_layout_done=laid_out, stop=stop)
 
 
@@ -332,10 +375,8 @@ def _lease_bucket(old: OldRecords, new: RecordRows, granted: Mapping[int, int]) 
     return rows
 
 
-def _verify_database(
-    plain: Path, restore_point: RestorePoint, revision: int, known: Sequence[Snapshot], stop: Callable[[], object]
-) -> None:
-    known_up_to = revision_of(restore_point.snapshot)  # these records were checked when the snapshot was verified
+def _find_problem(plain: Path, known_up_to: int, revision: int, stop: Callable[[], object]) -> str:
+    """Check a built database. The values up to revision `known_up_to` were checked with the snapshot."""
     # Use one worker, because another thread is computing the checksum.
     examination = boltdb.examine(
         plain, live_keys=False, status_hash=False, values_behind=known_up_to, workers=1, stop=stop
@@ -343,8 +384,20 @@ def _verify_database(
     problem = next(
         (f"{finding.location}: {finding.detail}" for finding in examination.findings if finding.is_error), ""
     )
-    if examination.status is not None and examination.status.current_revision != revision:
-        problem = problem or f"the database ends at revision {examination.status.current_revision}, expected {revision}"
+    if examination.status is None:
+        return problem or "the database is unreadable"
+    if examination.status.current_revision != revision:
+        return problem or f"the database ends at revision {examination.status.current_revision}, expected {revision}"
+    return problem
+
+
+def _verify_database(
+    plain: Path, restore_point: RestorePoint, known: Sequence[Snapshot], stop: Callable[[], object], revision: int
+) -> None:
+    if not restore_point.segments:
+        return
+    known_up_to = revision_of(restore_point.snapshot)
+    problem = _find_problem(plain, known_up_to, revision, stop)
     for snapshot in known:
         expected = snapshot.manifest.database.hash_kv
         if problem or snapshot.is_damaged or expected is None or not known_up_to < expected.revision <= revision:
@@ -360,7 +413,7 @@ def _verify_database(
                     f"HashKV at revision {expected.revision} is {hashed.hash}, but snapshot {snapshot.id} has "
                     f"{expected.hash}"
                 )
-    if problem or examination.status is None:
+    if problem:
         raise SnapshotDamaged(
             f"the database built from the snapshot and the change log failed verification: {problem}",
             subject=f"snapshot {restore_point.snapshot.id}",

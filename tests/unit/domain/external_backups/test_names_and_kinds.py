@@ -70,8 +70,8 @@ def test_time_in_the_file_name_overrides_the_directory_name() -> None:
     "names",
     [
         pytest.param(
-            [f"Incr-00030010-00030020-{UNIX}.gz", f"Chunk-00000000-00030009-{UNIX}", f"{GARDENER}.Z"],
-            id="Gardener deltas, chunks and LZW files",
+            [f"Incr-00030010-00030020-{UNIX}.gz", f"Chunk-00000000-00030009-{UNIX}"],
+            id="Gardener deltas and chunks",
         ),
         pytest.param(
             ["0000000000000002-00000000000186a1.snap", "0000000000000000-0000000000000000.wal"],
