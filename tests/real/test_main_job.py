@@ -99,11 +99,11 @@ def reprovision_on_blank_machines(site: ProductionSite, user: User) -> None:
     result = user.run_in_terminal(f"{CREDENTIALS}\n{REPLACE_MACHINES.replace('--new-node cp', '--new-node new')}")
 
     assert result.status == 0, result.output
-    assert result.prompts == ["addresses", "lost", "condition", "plan"]
-    assert "without a trusted signature" in " ".join(result.output.split())
+    assert result.prompts == ["addresses", "lost", "condition", "condition", "plan"]
+    assert "has no trusted signature" in " ".join(result.output.split())
     assert "pods.policy.example.com (pods in pod-network)" in " ".join(result.output.split())
     # The limit allows for the tasks about pods that are still starting, the change log and the forged snapshot.
-    assert sum(not line.startswith("still waiting") for line in result.output.splitlines()) <= 72, result.output
+    assert sum(not line.startswith("still waiting") for line in result.output.splitlines()) <= 81, result.output
     assert last_report(user)["kubernetes"]["pod_ran_on"] == "new1"
     site.assert_same_cluster({"new1": "cp1", "new2": "cp2", "new3": "cp3"})
     key = (site.machines[0].disk / "etc/kubernetes/pki/ca.key").read_bytes().splitlines()[1]

@@ -58,6 +58,14 @@ class Site:
         self.run("restore", *arguments, "--identity", self.key, "--yes")
         return self.read()
 
+    def refused_restore(self, *flags):
+        """Lose the disk, and return the restore commands that an unattended restore prints when it stops."""
+        self.nodes.wipe(self.cluster.members[0].name)
+        error = self.run("restore", "--identity", self.key, *flags, "--yes", "-o", "json", status=None).error
+        assert "may be newer" in error["message"]
+        commands = [shlex.split(command)[1:] for command in hint_commands(error["next_step"])]
+        return [command for command in commands if command[0] == "restore"]
+
     def read(self):
         with self.cluster.gateway() as gateway:
             response = gateway.call_with_retries("/v3/kv/range", {"key": to_base64(b"/admin")})
@@ -92,7 +100,9 @@ def test_identity_rejects_forged_snapshots_and_signs_the_recovery_for_the_operat
     signed.run("config", "keygen", "--to", signed.directory / "other.key", "--operator-key", signed.directory / "other")
     other = signed.save("stranger", "--signing-key", signed.directory / "other", by_operator=False)
 
-    assert signed.restore() == "owner"
+    _, older = signed.refused_restore()
+    signed.run(*older, "--yes")
+    assert signed.read() == "owner"
 
     listed = signed.operator("snapshot", "list", "-o", "json", status=None).document
     assert {snapshot["id"] for snapshot in listed["unsigned"]} == {forged, other}
@@ -129,6 +139,9 @@ def test_identity_from_the_prompt_checks_signatures(signed):
     terminal = signed.nodes.spawn("restore")
     terminal.expect("Enter the path to the age identity file")
     terminal.sendline(str(signed.key))
+    terminal.expect("has no trusted signature")
+    terminal.expect("Continue with the older data")
+    terminal.sendline("yes")
     terminal.sendline(terminal.confirmation())
 
     assert terminal.status_after("report") == 0
@@ -143,9 +156,36 @@ def test_operator_that_has_lost_its_key_reports_it_with_a_command_that_fixes_it(
 
     assert "no trusted signature" in saved.out + saved.err
     assert "--operator-key" in signed.findings(signed.operator)["signature.missing"]
+    assert "new backups are unsigned" in signed.operator("status", status=None).out
     signed.start_signing()
     assert signed.findings(signed.operator) == {}
+    assert "new backups are unsigned" not in signed.operator("status", status=None).out
     assert signed.restore() == "unsigned"
+
+
+def test_restore_stops_and_offers_the_snapshot_of_an_operator_that_has_lost_its_key(signed):
+    signed.save("signed")
+    signed.operator_key.unlink()
+    signed.save("unsigned")
+
+    newer, _ = signed.refused_restore()
+    signed.run(*newer, "--yes")
+
+    assert signed.read() == "unsigned"
+
+
+def test_rollback_without_the_signing_key_is_not_undone_by_the_next_restore(unsigned):
+    key = unsigned.directory / "separate.key"
+    unsigned.run("config", "keygen", "--signing", "--to", key)
+    signer = ("--signer", f"{key}.pub")
+    wanted = unsigned.save("wanted", "--signing-key", key)
+    unsigned.save("discarded", "--signing-key", key)
+    unsigned.run("restore", wanted, "--allow-data-loss", "--identity", unsigned.key, *signer, "--yes")
+
+    newer = unsigned.refused_restore(*signer)[0]
+    unsigned.run(*newer, "--yes")
+
+    assert unsigned.read() == "wanted"
 
 
 def test_signed_snapshot_is_not_deleted_without_a_key(signed):
@@ -203,7 +243,9 @@ def test_start_of_signing_keeps_past_snapshots_and_recoveries(unsigned):
 
     assert unsigned.findings(unsigned.operator).keys() == {"signature.missing"}
     assert "unfinished" not in unsigned.operator("status", status=None).out
-    assert unsigned.restore() == "after"
+    _, older = unsigned.refused_restore()
+    unsigned.run(*older, "--yes")
+    assert unsigned.read() == "after"
     assert unsigned.restore(before) == "before"
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import shutil
 import uuid
 from collections.abc import Callable
@@ -16,6 +17,7 @@ import pytest
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.domain.recovery.execution.journal import RecoveryLock
+from etcd_dr.hints import hint_commands
 from etcd_dr.wiring.stores import layout_of, open_store
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log
@@ -87,7 +89,9 @@ def test_restores_to_the_last_recorded_second_from_azure_after_losing_s3_and_all
     shutil.rmtree(s3.directory / "data")
     nodes.wipe("m1", "m2", "m3")
 
-    result = nodes.cli("restore", "--yes", "--identity", tmp_path / "age.key")
+    stopped = nodes.cli("restore", "--yes", "--identity", tmp_path / "age.key", "-o", "json")
+    [command] = [command for command in hint_commands(stopped.error["next_step"]) if "etcd-dr restore" in command]
+    result = nodes.cli(*shlex.split(command)[1:], "--yes")
 
     assert result.status == 0, result.err
     assert "store main could not be read and may hold newer data" in result.err

@@ -18,6 +18,7 @@ from etcd_dr import boltdb
 from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.output import Screen
 from etcd_dr.cli.recovery.prompts import Prompter
+from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.domain.platforms import KUBEADM
 from etcd_dr.domain.records import canonical_json
@@ -27,8 +28,9 @@ from etcd_dr.domain.recovery.execution.journal import JournalProgress, RecoveryS
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.method_choice import NO_CHOICE, RecoveryChoice
 from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, TakeSnapshot
-from etcd_dr.domain.snapshots.selection import AtTime, parse_selector
-from etcd_dr.errors import Cancelled, IdentityMissing, UsageError
+from etcd_dr.domain.snapshots.selection import AtTime, parse_selector, parse_time_selector
+from etcd_dr.errors import Cancelled, IdentityMissing, NothingPossible, StoreDenied, UsageError
+from etcd_dr.hints import hint_commands
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
@@ -202,6 +204,43 @@ def test_damaged_log_is_reported_and_used_up_to_the_damage(recovery: RecoveryHar
     assert restore.restore_point.revision == history.last_revision - 1
     assert any("is readable only up to" in reason for reason in restore.reasons)
     assert "at least 1 revision" in restore.loss.text
+    assert restore.is_recommended
+
+
+@pytest.mark.parametrize("fault", ["gap", "access denied"])
+def test_rest_of_the_log_is_skipped_only_with_a_command_that_keeps_its_readable_part(
+    recovery: RecoveryHarness, history: History, monkeypatch: pytest.MonkeyPatch, fault: str
+) -> None:
+    second = segment_keys(recovery)[1]
+    get = recovery.store.get
+
+    def get_unless_denied(key: str, *, limit_bytes: int) -> bytes:
+        if key == second:
+            raise StoreDenied("access denied")
+        return get(key, limit_bytes=limit_bytes)
+
+    if fault == "gap":
+        recovery.store.delete(second)
+    else:
+        monkeypatch.setattr(recovery.store, "get", get_unless_denied)
+
+    with pytest.raises(NothingPossible) as stop:
+        make_plan(recovery)
+
+    [command] = [command for command in hint_commands(stop.value.next_step) if "restore --at" in command]
+    plan = make_plan(recovery, PlanOptions(selector=parse_time_selector(command.split()[-1])))
+    assert fault in stop.value.next_step
+    assert plan.source.revision == history.after_first_write.revision
+
+
+def test_change_log_makes_up_for_an_unreadable_snapshot(recovery: RecoveryHarness, history: History) -> None:
+    def propose_with_unreadable_snapshot(second: int) -> Candidate:
+        key = recovery.layout.manifest(SnapshotId.create(history.time_at(second), "0" * 12))
+        recovery.store.put(key, b"not JSON", if_absent=True)
+        return propose_restore(recovery)
+
+    assert propose_with_unreadable_snapshot(30).is_recommended
+    assert not propose_with_unreadable_snapshot(45).is_ready
 
 
 def test_falls_back_to_the_snapshot_if_the_log_cannot_be_decrypted(recovery: RecoveryHarness, history: History) -> None:
@@ -210,7 +249,7 @@ def test_falls_back_to_the_snapshot_if_the_log_cannot_be_decrypted(recovery: Rec
 
     restore = propose_restore(recovery, load_decoder=load_missing_key)
 
-    assert restore.is_possible
+    assert restore.needs == (f"--snapshot {recovery.snapshot.id}",)
     assert restore.restore_point is None
     assert any("no key is available" in reason for reason in restore.reasons)
     lost_revisions = history.last_revision - recovery.snapshot.manifest.database.revision

@@ -127,13 +127,7 @@ class SshSignatures:
         name = self._trusted_names.get(key) or self._local_names.get(key)
         if name is None:
             return None
-        return SignatureCheck(
-            SignatureStatus.SIGNED,
-            name,
-            key,
-            is_inferred=not self._listed_names,
-            checking_recipients=self._checking_recipients,
-        )
+        return SignatureCheck(SignatureStatus.SIGNED, name, key, checking_recipients=self._checking_recipients)
 
     def known_key(self, record: SignedRecord, *, record_path: str) -> str:
         if self.are_required:

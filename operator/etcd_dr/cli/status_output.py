@@ -32,6 +32,7 @@ _BACKUP_ANSWERS = {
     BackupState.CURRENT: "backups are current",
     BackupState.OVERDUE: "backups are overdue",
     BackupState.UNSCHEDULED: "backups are not scheduled",
+    BackupState.UNSIGNED: "new backups are unsigned",
     BackupState.MISSING: "there is no backup",
     BackupState.UNKNOWN: "backup age is unknown",
 }

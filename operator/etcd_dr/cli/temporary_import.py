@@ -10,13 +10,12 @@ from etcd_dr.cli.cluster_access import ClusterAccess
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.process import whoami
 from etcd_dr.config.target import Target
-from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import escape_unprintable, format_count, format_size
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.temporary_store import import_toolset, open_temporary_archive, with_temporary_store
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.external_backups.import_file import ImportRequest
-from etcd_dr.workflows.external_backups.temporary_import import import_temporarily
+from etcd_dr.workflows.external_backups.temporary_import import ImportedBackup, import_temporarily
 
 
 def open_backup_as_store(invocation: Invocation, argument: str, context: Context, cleanup: ExitStack) -> ClusterAccess:
@@ -31,7 +30,7 @@ def open_backup_as_store(invocation: Invocation, argument: str, context: Context
 
 def import_argument(
     invocation: Invocation, argument: str, directory: Path, *, target: Target, cluster: str, context: Context
-) -> Snapshot:
+) -> ImportedBackup:
     """Import the backup into a new store in `directory`. Suggested commands then refer to `argument`."""
     with ExitStack() as cleanup:
         archive = open_temporary_archive(directory, cluster, context, cleanup)
@@ -40,8 +39,12 @@ def import_argument(
         imported = import_temporarily(open_place(invocation, argument, cleanup, tools), request, dependencies=tools)
     snapshot = imported.snapshot
     database = snapshot.manifest.database
-    invocation.add_backup_to_hints(argument, snapshot_id=str(snapshot.id))
-    report_choice(invocation, imported.resolved, imported.warnings)
+    unusable = imported.resolved.unusable
+    # To skip the newer files, a command must specify the chosen backup instead of its location.
+    invocation.add_backup_to_hints(
+        imported.resolved.source.name if unusable else argument, snapshot_id=str(snapshot.id)
+    )
+    report_choice(invocation, imported.resolved, (*imported.warnings, *(data.problem for data in unusable)))
     invocation.note(
         escape_unprintable(
             f"{imported.resolved.source.name} is intact: revision {database.revision}, "
@@ -56,4 +59,4 @@ def import_argument(
                 "on blank machines, and on existing nodes only on request"
             )
         )
-    return snapshot
+    return imported

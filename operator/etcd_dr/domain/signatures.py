@@ -105,8 +105,6 @@ class SignatureCheck:
     key: str = ""
     is_attested: bool = False
     signing: UncheckedSigning | None = None
-    is_inferred: bool = False
-    """Whether signatures are required only because the store has some, so that unsigned snapshots may be genuine."""
     checking_recipients: frozenset[str] = frozenset()
     """The recipients whose key files list this signer. Only a machine with the operator key knows them."""
 

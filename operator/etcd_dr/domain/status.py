@@ -21,6 +21,7 @@ from etcd_dr.domain.objects.relaxed_webhooks import WEBHOOK_RELAXED
 from etcd_dr.domain.readiness.objectives import Objectives, ObjectivesReport, ObjectiveStatus
 from etcd_dr.domain.readiness.verdict import Readiness, ReadinessVerdict
 from etcd_dr.domain.recovery.execution.status import MonitoredRecovery
+from etcd_dr.domain.signatures import UncheckedSigning
 from etcd_dr.errors import Failure
 
 _OBJECTIVE_SEVERITIES = {
@@ -52,6 +53,8 @@ class BackupState(StrEnum):
     """The newest verified snapshot is older than the schedule allows, or the RPO is missed."""
     UNSCHEDULED = "unscheduled"
     """A verified snapshot exists, but no schedule is configured."""
+    UNSIGNED = "unsigned"
+    """The newest snapshot is unsigned, unlike earlier snapshots, so a restore with the key does not use it."""
     MISSING = "missing"
     """There is no verified snapshot."""
     UNKNOWN = "unknown"
@@ -146,6 +149,8 @@ class ClusterOverview:
         readiness = self.readiness
         if readiness.source is None:
             return BackupState.MISSING if readiness.verdict is ReadinessVerdict.NO else BackupState.UNKNOWN
+        if readiness.source.signature.signing is UncheckedSigning.STOPPED:
+            return BackupState.UNSIGNED
         if readiness.rpo is None:
             return BackupState.UNKNOWN
         # The date of a file does not bound the loss, but it shows whether the backups arrive on time.

@@ -38,6 +38,7 @@ HEADLINES = {
     "quorum.lost": "Quorum lost",
     "quorum.no_tolerance": "No fault tolerance",
     "quorum.unknown": "Quorum status unknown",
+    "signature.missing": "Snapshots are unsigned",
     "snapshot.failing": "Snapshots are failing",
     "snapshot.never": "No verified snapshot",
     "snapshot.none": "No verified snapshot",

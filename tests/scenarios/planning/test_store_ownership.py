@@ -95,7 +95,10 @@ def test_does_not_use_a_foreign_store_while_another_store_is_unreadable() -> Non
     result = planning.assess()
 
     assert result.recommended is None
-    assert result.with_options(PlanOptions(allow_cluster_mismatch=True)).plan.is_store_foreign
+    allowed = result.with_options(PlanOptions(allow_cluster_mismatch=True))
+    restore = allowed.candidate(RecoveryMethod.RESTORE)
+    assert restore.needs == (f"--snapshot {restore.target}",)
+    assert allowed.plan_for(restore).is_store_foreign
 
 
 @pytest.mark.parametrize("wiped", [ALL_MEMBERS, ()])

@@ -43,17 +43,19 @@ def _with_backup(
     directories = _directories(session)
     try:
         directory = cleanup.enter_context(directories.create())
-        snapshot = import_argument(
+        imported = import_argument(
             invocation, argument, directory, target=session.target, cluster=session.cluster, context=session.context
         )
     except (FileUnreadable, LocalStorageFull, StoreError) as error:
         if str(directories.root) in f"{error} {error.next_step}":
             error.next_step = f"The restore keeps a copy of the backup in {session.state_dir}. {STATE_DIR_HINT}"
         raise
-    directory = directories.rename(directory, str(snapshot.id))
+    backup_id = str(imported.snapshot.id)
+    directory = directories.rename(directory, backup_id)
     recoveries = recoveries_dir(session.state_dir, session.cluster)
-    cleanup.enter_context(directories.guard(str(snapshot.id), recoveries=recoveries))
-    return replace(_with_store(session, directory, cleanup), backup_id=str(snapshot.id))
+    cleanup.enter_context(directories.guard(backup_id, recoveries=recoveries))
+    session = _with_store(session, directory, cleanup)
+    return replace(session, backup_id=backup_id, skipped_backups=imported.resolved.unusable)
 
 
 def _discard_unused(session: RecoverySession) -> None:

@@ -54,7 +54,7 @@ from etcd_dr.domain.text import escape_unprintable, format_count, format_timesta
 from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
 from etcd_dr.hints import hint
 from etcd_dr.redaction import path_or_redacted
-from etcd_dr.workflows.recovery.dialog import RecoveryProgress, RestoreRequest
+from etcd_dr.workflows.recovery.dialog import CANCELED_WITHOUT_CHANGES, RecoveryProgress, RestoreRequest
 from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.session import RecoverySession
 
@@ -185,6 +185,13 @@ class TerminalDialog:
         return chosen
 
     def ask_for_history(self, ambiguity: Ambiguity) -> RestoreAlternative:
+        if len(ambiguity.alternatives) == 1:
+            [point] = ambiguity.alternatives
+            explanation = hint(f"{ambiguity.problem}.", ambiguity.reason, f"The older data is {point.description}.")
+            self._draw("", hint_block(explanation, label="Confirmation required: "))
+            if self._prompter.choose("Continue with the older data?", ("yes", "no")) != "yes":
+                raise Cancelled(CANCELED_WITHOUT_CHANGES, next_step=self._prompter.retry_hint)
+            return point
         points = {str(number): point for number, point in enumerate(ambiguity.alternatives, start=1)}
         self._draw(
             "",

@@ -48,6 +48,7 @@ from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP, revision_of, share_history
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_duration
+from etcd_dr.errors import Failure
 
 MAX_REVISION = (1 << 63) - 1
 MAX_HEADER_BYTES = 64 << 10
@@ -338,8 +339,10 @@ class ChangeLog:
     """
 
     spans: tuple[LogSpan, ...] = ()
-    unsigned_until: datetime | None = None
-    """The end of the newest segment, if that segment is ignored because it has no trusted signature."""
+    unsigned_end: SegmentName | None = None
+    """The newest segment, if it is ignored because it has no trusted signature."""
+    unlisted_stores: tuple[tuple[str, Failure], ...] = ()
+    """The name of each store whose part of the log could not be listed, with the cause."""
     unconfirmed_end: UnconfirmedEnd | None = None
 
     @classmethod

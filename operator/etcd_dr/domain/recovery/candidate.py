@@ -64,11 +64,13 @@ class Ambiguity:
     """The restore points among which the user must choose, oldest first.
 
     `reason` consists of complete sentences. `planned` is the restore point whose steps and loss the candidate shows.
+    `problem` summarizes why there is no default.
     """
 
     reason: str
     alternatives: tuple[RestoreAlternative, ...]
     planned: RestoreAlternative
+    problem: str = "etcd-dr cannot determine which data you want back"
 
 
 REQUESTED_RESTORE_POINT = "this is the requested restore point"

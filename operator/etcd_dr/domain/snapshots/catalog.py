@@ -220,6 +220,8 @@ class UncommittedEntry:
     newest_object_at: datetime
     object_count: int
     size_bytes: int
+    has_data: bool = False
+    """Whether the snapshot's data has been uploaded."""
 
     def is_stale(self, *, now: datetime, grace: timedelta) -> bool:
         return now - self.newest_object_at > grace

@@ -40,7 +40,7 @@ from etcd_dr.domain.recovery.candidate import (
 )
 from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
 from etcd_dr.domain.recovery.plan import NewMember
-from etcd_dr.domain.recovery.planning import source_choice
+from etcd_dr.domain.recovery.planning import survivor_choice
 from etcd_dr.domain.recovery.planning.new_cluster import (
     FIRST_SNAPSHOT_REASON,
     NewClusterSpec,
@@ -59,7 +59,6 @@ from etcd_dr.domain.recovery.planning.replacement import (
     snapshot_before_replacement,
     verify_replaced,
 )
-from etcd_dr.domain.recovery.planning.source_choice import SurvivorChoice
 from etcd_dr.domain.recovery.planning.start_and_repair import (
     FALSE_ALARM_REASON,
     IMMEDIATE_SNAPSHOT_REASON,
@@ -68,6 +67,7 @@ from etcd_dr.domain.recovery.planning.start_and_repair import (
     no_action_candidate,
 )
 from etcd_dr.domain.recovery.planning.step_list import StepList
+from etcd_dr.domain.recovery.planning.survivor_choice import SurvivorChoice
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.talos import new_machines as talos_machines
 from etcd_dr.domain.talos import wipes
@@ -232,7 +232,7 @@ def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorCho
     """
     revisions = [member.revision for member in assessment.members if member.can_be_source]
     if revisions and None not in revisions:
-        return source_choice.choose_survivor(assessment, options)
+        return survivor_choice.choose_survivor(assessment, options)
     survivors = [
         m
         for m in assessment.members

@@ -22,8 +22,8 @@ from etcd_dr.domain.recovery.planning.new_cluster import (
 from etcd_dr.domain.recovery.planning.old_members import check_old_members
 from etcd_dr.domain.recovery.planning.platform import PlanningRules
 from etcd_dr.domain.recovery.planning.situation import RecoverySituation
-from etcd_dr.domain.recovery.planning.source_choice import SurvivorChoice
 from etcd_dr.domain.recovery.planning.step_list import StepList
+from etcd_dr.domain.recovery.planning.survivor_choice import SurvivorChoice
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
 from etcd_dr.domain.talos import methods, new_machines, wipes
 from etcd_dr.domain.talos.advice import RESTART_KUBELET, wipe_etcd_command

@@ -14,7 +14,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import MAXYEAR, UTC, datetime
 from typing import TypeVar
 
@@ -36,6 +36,7 @@ from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.signatures import SignatureStatus, SignedRecord
 from etcd_dr.errors import (
     EtcdDrError,
+    Failure,
     ManifestInvalid,
     ManifestVersionUnknown,
     ObjectMissing,
@@ -73,14 +74,15 @@ _UNREADABLE = CachedSignatureCheck(0, datetime.min.replace(tzinfo=UTC), is_signe
 
 
 def read_change_log(archive: Archive) -> ChangeLog:
-    if archive.copies:
-        return _with_unconfirmed_end(archive, ChangeLog.of(list_changes(archive)))
-    listed = _list_entries(archive, None)
-    trusted = _trusted_segments(archive, listed)
-    until = max((segment.name.until for _, segment in listed), default=None)
-    is_trusted = any(segment.name.until == until for segment in trusted)
-    log = _with_unconfirmed_end(archive, ChangeLog.of(trusted))
-    return replace(log, unsigned_until=None if is_trusted else until)
+    listing = _list(archive, None)
+    newest = max(listing.names, key=_end_of, default=None)
+    is_trusted = newest is None or any(_end_of(segment.name) == _end_of(newest) for segment in listing.trusted)
+    log = _with_unconfirmed_end(archive, ChangeLog.of(listing.trusted))
+    return replace(log, unsigned_end=None if is_trusted else newest, unlisted_stores=listing.unlisted_stores)
+
+
+def _end_of(name: SegmentName) -> tuple[datetime, int]:
+    return name.until, name.last
 
 
 def _with_unconfirmed_end(archive: Archive, log: ChangeLog) -> ChangeLog:
@@ -123,9 +125,23 @@ def read_resumable_log(archive: Archive) -> ChangeLog:
 
 def list_changes(archive: Archive, base_snapshot_id: SnapshotId | None = None) -> list[Segment]:
     """List trusted segments. Redundant ones are omitted only in a large log. Raises StoreError if listing fails."""
+    return _list(archive, base_snapshot_id).trusted
+
+
+@dataclass(frozen=True, slots=True)
+class _Listing:
+    """`names` includes the segments without a trusted signature."""
+
+    trusted: list[Segment]
+    names: list[SegmentName]
+    unlisted_stores: tuple[tuple[str, Failure], ...] = ()
+
+
+def _list(archive: Archive, base_snapshot_id: SnapshotId | None) -> _Listing:
     if archive.copies:
         return _list_all_stores(archive, base_snapshot_id)
-    return _trusted_segments(archive, _list_entries(archive, base_snapshot_id))
+    listed = _list_entries(archive, base_snapshot_id)
+    return _Listing(_trusted_segments(archive, listed), [segment.name for _, segment in listed])
 
 
 def list_segments_to_verify(archive: Archive) -> list[Segment]:
@@ -203,22 +219,26 @@ def _trusted_segments(archive: Archive, listed: Sequence[tuple[StoreEntry, Segme
     return _ListingVerifier(archive, listed).trusted_segments()
 
 
-def _list_all_stores(archive: Archive, base_snapshot_id: SnapshotId | None) -> list[Segment]:
-    results = read_all_stores(
-        archive, lambda store: list_changes(store, base_snapshot_id), description="the change log"
-    )
+def _list_all_stores(archive: Archive, base_snapshot_id: SnapshotId | None) -> _Listing:
+    results = read_all_stores(archive, lambda store: _list(store, base_snapshot_id), description="the change log")
     combined: dict[str, Segment] = {}
+    names: list[SegmentName] = []
+    failures: list[tuple[str, Failure]] = []
     for result in results:
         if result.archive.availability.is_foreign:
             continue
-        by_path = {_segment_path(segment): segment for segment in result.value or ()}
+        if result.error is not None:
+            failures.append((result.archive.name, Failure.of(result.error)))
+        listing = result.value or _Listing([], [])
+        names += listing.names
+        by_path = {_segment_path(segment): segment for segment in listing.trusted}
         availability = result.archive.availability
         if base_snapshot_id is None:
             availability.segment_paths = frozenset(by_path)
         else:
             availability.segment_paths = availability.segment_paths.union(by_path)
         combined = by_path | combined
-    return [combined[path] for path in sorted(combined)]
+    return _Listing([combined[path] for path in sorted(combined)], names, tuple(failures))
 
 
 def _segment_path(segment: Segment) -> str:

@@ -148,7 +148,7 @@ def _choose_for_dry_run(selection: Selection, request: RestoreRequest, dialog: R
     method = method_for_new_machines(overview.assessment, overview.candidates, options)
     if method is None and is_serving_without_data_loss(overview.assessment):
         choice = selection.choice.with_options(allow_data_loss=True)
-        overview = selection.session.propose(overview.result, choice)
+        overview = selection.session.propose(overview.result, choice, overview.unusable_backups)
         selection = replace(selection, overview=overview, choice=choice, method=overview.restore)
     elif method is None and options.selector is None and not options.allow_data_loss:
         method = rules.recommended_candidate(overview.alternatives)
@@ -185,7 +185,7 @@ def _choose_with_prompts(selection: Selection, request: RestoreRequest, dialog: 
     if method.method is RecoveryMethod.NOTHING:
         return None
     if method.method is RecoveryMethod.RESTORE:
-        selection = _ask_for_key(_ask_for_history(selection, dialog), dialog)
+        selection = _ask_for_history(_ask_for_key(selection, dialog), dialog)  # A key can make more data usable.
         if request.offers_all_methods:
             selection = _ask_for_restore_point(selection, request, dialog)
     else:
@@ -253,11 +253,12 @@ def _ask_if_another_method_loses_less(
 
 
 def _ask_for_history(selection: Selection, dialog: RecoveryDialog) -> Selection:
-    """Ask which data to restore if several restore points are plausible."""
+    """Ask which data to restore if several restore points are plausible, or if newer data cannot be used."""
     if (ambiguity := selection.method.ambiguity) is None:
         return selection
     selector = rules.selector_of(dialog.ask_for_history(ambiguity))
-    return selection.reassess(selection.choice.with_restore_point(selector), dialog)
+    chosen = selection.reassess(selection.choice.with_restore_point(selector), dialog)
+    return chosen if chosen.method.target == selection.method.target else _ask_for_key(chosen, dialog)
 
 
 def _ask_for_key(selection: Selection, dialog: RecoveryDialog) -> Selection:

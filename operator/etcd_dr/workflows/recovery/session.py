@@ -24,6 +24,7 @@ from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.recipients import RecipientChoice, RecipientOption, format_recipients
 from etcd_dr.domain.snapshots.selection import trust_snapshots
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.unusable_data import UnusableData
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, FileUnreadable, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
@@ -32,7 +33,7 @@ from etcd_dr.ports.files import JournalStore
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.dependencies import ensure_configured
 from etcd_dr.workflows.external_backups.scan import BackupScanRequest, scan_until_verified
-from etcd_dr.workflows.external_backups.store import ExternalBackupStore
+from etcd_dr.workflows.external_backups.store import ExternalBackupStore, read_ledger
 from etcd_dr.workflows.journal.lock import read_lock
 from etcd_dr.workflows.journal.status import find_interrupted_restore, select_recovery_id
 from etcd_dr.workflows.nodes.absent_machines import AbsentMachines
@@ -87,6 +88,7 @@ class RecoverySession(ABC):
         unselected_stores: The cluster's other stores, if the user selected one with `--store`.
         absent: The old machines that have not responded, if the user has specified new machines.
         backup_id: The ID in `stores` of the backup that the user specified by its path, if any.
+        skipped_backups: The files at that path that may be newer, but cannot be used.
     """
 
     target: Target
@@ -104,6 +106,7 @@ class RecoverySession(ABC):
     unselected_stores: tuple[Archive, ...] = ()
     absent: AbsentMachines = field(default_factory=AbsentMachines)
     backup_id: str = ""
+    skipped_backups: tuple[UnusableData, ...] = ()
     _recipient_choices: dict[tuple[Path, ...], RecipientChoice] = field(default_factory=dict)
     """The choice for each set of identities. Copies of the session share it, so that it cannot change after its check."""
 
@@ -173,7 +176,7 @@ class RecoverySession(ABC):
         Raises UsageError if `choice` is invalid, and SnapshotNotFound or SnapshotAmbiguous if it does not identify
         exactly one snapshot.
         """
-        scan_problem = self._read_new_backups()
+        unreadable = self._read_new_backups()
         result = self._assess_cluster(
             choice.statements,
             apply_trust=lambda catalog: trust_snapshots(catalog, choice.options.trust_unsigned),
@@ -181,9 +184,12 @@ class RecoverySession(ABC):
         )
         if self.target.new_nodes:
             self.absent.add_from(result.assessment)
-        return self.propose(result, choice, scan_problem=scan_problem)
+        unusable = self.skipped_backups if self.backup_id else unreadable
+        return self.propose(result, choice, () if choice.is_point_confirmed else unusable)
 
-    def propose(self, result: AssessmentResult, choice: RecoveryChoice, *, scan_problem: str = "") -> RecoveryOverview:
+    def propose(
+        self, result: AssessmentResult, choice: RecoveryChoice, unusable_backups: Sequence[UnusableData]
+    ) -> RecoveryOverview:
         """Propose recovery methods for an assessment, without inspecting the cluster again."""
         overview = build_overview(
             result,
@@ -192,7 +198,7 @@ class RecoverySession(ABC):
             tools=self.toolset(),
             unselected_stores=self.unselected_stores,
             complete_commands=self.complete_commands,
-            scan_problem=scan_problem,
+            unusable_backups=unusable_backups,
         )
         return replace(overview, lock=self.find_lock())
 
@@ -204,20 +210,28 @@ class RecoverySession(ABC):
     def _with_encryption(self, encryption: EncryptionSection) -> Self:
         return replace(self, target=replace(self.target, encryption=encryption))
 
-    def _read_new_backups(self) -> str:
+    def _read_new_backups(self) -> tuple[UnusableData, ...]:
+        """Scan the external backups, and return the files that may be intact but could not be read."""
         store = self.stores.store if self.stores is not None else None
         if not isinstance(store, ExternalBackupStore):
-            return ""
+            return ()
         request = self.scan_request(newest=_MAX_NEW_BACKUPS)
         tools = self.toolset()
         ensure_configured(tools.decoder)
         try:
             scan_until_verified(request, store.files, dependencies=tools)
+            ledger = read_ledger(tools.archive)
         except Cancelled:
             raise
         except EtcdDrError as error:
-            return f"newer external backups may exist but could not be read: {error}"
-        return ""
+            return (UnusableData(f"the external backups cannot be read: {error}", error.next_step),)
+        return tuple(
+            UnusableData(
+                f"the external backup {file.name} cannot be read: {file.reason}", file.next_step, file.taken_at
+            )
+            for file in (ledger.failed_backups if ledger is not None else ())
+            if file.may_be_good
+        )
 
     def current_state(self) -> CurrentClusterState | None:
         """Return the cluster's current state, or None if neither members nor nodes are configured.

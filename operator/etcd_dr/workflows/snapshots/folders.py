@@ -121,6 +121,7 @@ def uncommitted_entries(folders: list[SnapshotFolder]) -> tuple[UncommittedEntry
             newest_object_at=max(entry.modified_at for entry in folder.objects),
             object_count=len(folder.objects),
             size_bytes=sum(entry.size_bytes for entry in folder.objects),
+            has_data=(data := folder.find(DATA_NAME)) is not None and data.size_bytes > 0,
         )
         for folder in folders
         if folder.manifest is None

@@ -19,6 +19,7 @@ from etcd_dr.domain.recovery.planning.history_choice import (
     find_ambiguous_history,
     find_moved_restore_point,
     plausible_histories,
+    repeated_flags,
     require_choice,
 )
 from etcd_dr.domain.recovery.planning.past_failures import PastRecovery
@@ -127,10 +128,10 @@ def test_each_command_has_the_other_flags_that_the_restore_needs():
     assessment = Assessment("prod", LOG_END, KUBEADM, None, members=(), quorum=QuorumStatus.HELD, reason="")
     ambiguity = find_ambiguous_history((History((EARLIER,)), History((LATER,))), PlanOptions(), log=None)
 
-    candidate = require_choice(restore, ambiguity, assessment)
+    candidate = require_choice(restore, ambiguity, flags=repeated_flags(restore, assessment, PlanOptions()))
 
     assert candidate.needs == (f"--snapshot {EARLIER.id}", "--allow-data-loss")
     assert list(hint_commands(candidate.because[0])) == [
         f"etcd-dr restore {entry.id} --allow-data-loss" for entry in (EARLIER, LATER)
     ]
-    assert require_choice(blocked, ambiguity, assessment) == blocked
+    assert require_choice(blocked, ambiguity, flags="") == blocked

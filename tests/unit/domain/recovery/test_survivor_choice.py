@@ -10,7 +10,7 @@ from builders.planning import PlanningHarness
 from etcd_dr.domain.platforms import KUBEADM
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, PlanOptions
-from etcd_dr.domain.recovery.planning.source_choice import SurvivorChoice, choose_survivor, unreadable_member_notes
+from etcd_dr.domain.recovery.planning.survivor_choice import SurvivorChoice, choose_survivor, unreadable_member_notes
 from fakes.clock import START_TIME
 
 

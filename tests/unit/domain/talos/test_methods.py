@@ -18,7 +18,7 @@ from etcd_dr.domain.recovery.assessment import (
 )
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.planning import source_choice
+from etcd_dr.domain.recovery.planning import survivor_choice
 from etcd_dr.domain.recovery.planning.new_cluster import expected_ids
 from etcd_dr.domain.recovery.planning.planner import propose_candidates
 from etcd_dr.domain.recovery.planning.situation import RecoverySituation
@@ -437,7 +437,7 @@ def test_survivor_is_chosen_by_the_general_rules_if_all_revisions_are_known() ->
     assessment = with_member(assessment, "cp1", revision=900, can_be_source=True)
     assessment = with_member(assessment, "cp2", revision=1000, can_be_source=True)
 
-    assert choose_survivor(assessment, DEFAULT_OPTIONS) == source_choice.choose_survivor(assessment, DEFAULT_OPTIONS)
+    assert choose_survivor(assessment, DEFAULT_OPTIONS) == survivor_choice.choose_survivor(assessment, DEFAULT_OPTIONS)
 
 
 def test_uninspected_data_is_no_obstacle_if_there_are_no_new_members() -> None:

@@ -113,10 +113,10 @@ def _log_notes(inputs: AssessmentInput) -> Iterator[str]:
         )
     if inputs.log.value is None or inputs.catalog.value is None:
         return
-    if (until := inputs.log.value.unsigned_until) is not None:
+    if (end := inputs.log.value.unsigned_end) is not None:
         yield (
-            f"ignoring the end of the change log (until {format_timestamp(until)}), which has no trusted signature. "
-            "If the operator had no signing key, see `etcd-dr docs runbooks/signatures` to recover those writes"
+            f"ignoring the end of the change log (until {format_timestamp(end.until)}), which has no trusted "
+            "signature. If the operator had no signing key, see `etcd-dr docs runbooks/signatures` to recover those writes"
         )
     if windows := inputs.log.value.recovery_windows(inputs.catalog.value.snapshots):
         overall_window = replace(windows[-1], since=windows[0].since)

@@ -144,18 +144,24 @@ def describe_restore_point(snapshot: Snapshot, restore_point: LogRestorePoint | 
     )
 
 
-def require_choice(candidate: Candidate, ambiguity: Ambiguity, assessment: Assessment) -> Candidate:
+def repeated_flags(candidate: Candidate, assessment: Assessment, options: PlanOptions) -> str:
+    """Return the flags that a restore command needs in addition to its restore point."""
+    other_needs = (flag for flag in candidate.needs if flag != candidate.named)
+    declarations = (f"--assume-{state} {shlex.quote(name)}" for name, state in assessment.declarations.items())
+    trusted = (f"--trust-unsigned {shlex.quote(text)}" for text in options.trust_unsigned)
+    return " ".join(dict.fromkeys([*candidate.switches, *trusted, *declarations, *other_needs]))
+
+
+def require_choice(candidate: Candidate, ambiguity: Ambiguity, *, flags: str) -> Candidate:
     """Return the restore candidate with the requirement that the user selects one of the restore points."""
     if not candidate.is_possible:
         return candidate
     other_needs = [flag for flag in candidate.needs if flag != candidate.named]
-    declarations = (f"--assume-{state} {shlex.quote(name)}" for name, state in assessment.declarations.items())
-    flags = " ".join(dict.fromkeys([*candidate.switches, *declarations, *other_needs]))
     commands = []
     for alternative in ambiguity.alternatives:
         command = f"etcd-dr restore {alternative.flags.removeprefix('--snapshot ')} {flags}"
         commands.append(hint(f"To restore {alternative.description}, run:", ShellCommand(command.rstrip())))
-    problem = hint("etcd-dr cannot determine which data you want back", ambiguity.reason, *commands)
+    problem = hint(ambiguity.problem, ambiguity.reason, *commands)
     return candidate.model_copy(
         update={
             "named": ambiguity.planned.flags,

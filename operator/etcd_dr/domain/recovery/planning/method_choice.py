@@ -27,8 +27,8 @@ from etcd_dr.domain.recovery.candidate import (
 from etcd_dr.domain.recovery.planning.method_order import is_serving_without_data_loss
 from etcd_dr.domain.recovery.planning.old_members import describe_unstoppable_members
 from etcd_dr.domain.recovery.planning.planner import build_no_method_error
-from etcd_dr.domain.recovery.planning.source_choice import replay_problem
 from etcd_dr.domain.recovery.planning.start_and_repair import describe_unbindable_members
+from etcd_dr.domain.recovery.planning.survivor_choice import replay_problem
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime, ById, Selector, parse_selector, parse_time_selector
 from etcd_dr.errors import NodeUnreachable, NothingPossible
 from etcd_dr.hints import ShellCommand, format_flags, hint, problem_advice, problem_summary
@@ -41,18 +41,20 @@ _DECLARATIONS = {"--assume-lost": UserDeclaration.LOST, "--assume-intact": UserD
 class RecoveryChoice:
     """The user's recovery options, including the members declared lost or intact.
 
-    `flags` is the equivalent command-line string, with a leading space.
+    `flags` is the equivalent command-line string, with a leading space. `is_point_confirmed` is true if the user has
+    selected the restore point at a prompt.
     """
 
     statements: Mapping[str, UserDeclaration] = field(default_factory=dict)
     options: PlanOptions = DEFAULT_OPTIONS
     flags: str = ""
+    is_point_confirmed: bool = False
 
     def with_options(self, **changes: Any) -> RecoveryChoice:
         return replace(self, options=replace(self.options, **changes))
 
     def with_restore_point(self, selector: Selector) -> RecoveryChoice:
-        return self.with_options(method=RecoveryMethod.RESTORE, selector=selector)
+        return replace(self.with_options(method=RecoveryMethod.RESTORE, selector=selector), is_point_confirmed=True)
 
     def with_required_flags(self, candidate: Candidate) -> RecoveryChoice:
         """Return the choice after the user has confirmed every flag that a candidate requires."""

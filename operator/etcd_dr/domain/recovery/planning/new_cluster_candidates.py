@@ -58,21 +58,21 @@ from etcd_dr.domain.recovery.planning.history_choice import (
     find_moved_restore_point,
     find_moved_store,
     plausible_histories,
+    repeated_flags,
     require_choice,
 )
+from etcd_dr.domain.recovery.planning.newer_data import find_unusable_data, with_unusable_data
 from etcd_dr.domain.recovery.planning.past_failures import find_repeated_failure
 from etcd_dr.domain.recovery.planning.situation import RecoverySituation
 from etcd_dr.domain.recovery.planning.source_choice import (
     SnapshotChoice,
-    SurvivorChoice,
     choose_snapshot,
     describe_unreadable_stores,
     format_restore_point_flags,
     is_foreign,
-    replay_problem,
     restores_end_of_log,
-    unreadable_member_notes,
 )
+from etcd_dr.domain.recovery.planning.survivor_choice import SurvivorChoice, replay_problem, unreadable_member_notes
 from etcd_dr.domain.snapshots.revision_bump import revision_of, revisions_per_second
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime, ById
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -138,7 +138,7 @@ def build_new_cluster_candidates(situation: RecoverySituation) -> NewClusterCand
     restore = _restore_candidate(situation, choice, survivors)
     is_survivor_newer = _is_survivor_newer(assessment, survivors.survivor, choice)
     if (ambiguity := _find_ambiguity(situation, restore, choice)) is not None:
-        restore = require_choice(restore, ambiguity, assessment)
+        restore = require_choice(restore, ambiguity, flags=repeated_flags(restore, assessment, options))
         survivor_revision = survivors.survivor.revision if survivors.survivor is not None else None
         is_survivor_newer &= all((point.revision or 0) <= (survivor_revision or 0) for point in ambiguity.alternatives)
     return NewClusterCandidates(
@@ -187,7 +187,9 @@ def _find_ambiguity(situation: RecoverySituation, restore: Candidate, choice: Sn
     selected = describe_restore_point(choice.snapshot, restore.restore_point)
     offered = by_history or Ambiguity("", (selected,), planned=selected)
     ambiguity = find_moved_restore_point(offered, catalog, options, situation.past_recoveries) or by_history
-    return find_moved_store(ambiguity or offered, catalog, options) or ambiguity
+    ambiguity = find_moved_store(ambiguity or offered, catalog, options) or ambiguity
+    unusable = find_unusable_data(situation, choice, flags=repeated_flags(restore, assessment, options))
+    return with_unusable_data(ambiguity or offered, unusable) if unusable else ambiguity
 
 
 def _rebuild_candidate(

@@ -49,8 +49,9 @@ from etcd_dr.domain.recovery.planning.replacement import (
     replaced_members,
 )
 from etcd_dr.domain.recovery.planning.situation import RecoverySituation
-from etcd_dr.domain.recovery.planning.source_choice import replay_problem, snapshot_source, survivor_source
+from etcd_dr.domain.recovery.planning.source_choice import snapshot_source
 from etcd_dr.domain.recovery.planning.start_and_repair import describe_unbindable_members
+from etcd_dr.domain.recovery.planning.survivor_choice import replay_problem, survivor_source
 from etcd_dr.domain.recovery.planning.v2_plan import v2_differences, with_v2_loss
 from etcd_dr.domain.recovery.steps import (
     FenceWriters,

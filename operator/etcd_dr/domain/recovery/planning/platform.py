@@ -44,7 +44,6 @@ from etcd_dr.domain.recovery.planning.new_cluster import (
 from etcd_dr.domain.recovery.planning.old_members import check_old_members
 from etcd_dr.domain.recovery.planning.replacement import plan_replacement, replacement_candidates
 from etcd_dr.domain.recovery.planning.situation import RecoverySituation
-from etcd_dr.domain.recovery.planning.source_choice import SurvivorChoice, choose_survivor
 from etcd_dr.domain.recovery.planning.start_and_repair import (
     no_action_candidate,
     plan_start_or_repair,
@@ -52,6 +51,7 @@ from etcd_dr.domain.recovery.planning.start_and_repair import (
     start_candidate,
 )
 from etcd_dr.domain.recovery.planning.step_list import StepList
+from etcd_dr.domain.recovery.planning.survivor_choice import SurvivorChoice, choose_survivor
 from etcd_dr.domain.recovery.steps import PlanStep
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
 from etcd_dr.domain.snapshots.snapshot import Snapshot

@@ -26,6 +26,8 @@ from etcd_dr.domain.recovery.planning.source_choice import (
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.unusable_data import UnusableData
+from etcd_dr.errors import Failure
 
 
 @dataclass(frozen=True)
@@ -40,6 +42,9 @@ class RecoverySituation:
     log_result: LogReadResult | None = None
     past_recoveries: Sequence[PastRecovery] = ()
     log: ChangeLog | None = None
+    log_failure: Failure | None = None
+    unusable_backups: Sequence[UnusableData] = ()
+    """The files of another backup tool that cannot be used."""
 
     @property
     def snapshots(self) -> tuple[Snapshot, ...]:

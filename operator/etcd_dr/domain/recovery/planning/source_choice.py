@@ -1,26 +1,15 @@
-"""Choose the data source for a new cluster: a snapshot plus the change log, or a surviving member.
-
-Snapshots and the change log:
+"""Choose the snapshot, and the part of the change log, that a restore uses.
 
 - The default restore point is the end of the change log, which is the cluster's last known state. Skipping a snapshot
   loses no data if the log continues from the previous snapshot.
 - If part of the log is damaged, untrusted or cannot be decrypted, the plan restores up to that point and reports the
   problem.
-- Damaged and unverified snapshots are skipped and reported.
+- Damaged and unverified snapshots are skipped and reported. `newer_data.py` decides whether the user must confirm that.
 - Snapshots taken after a mass deletion remain eligible, because only the user knows whether it was intended.
 - Only the snapshots of the history that the user wants are used by default (`history_choice.py`).
 - Snapshots of other clusters are rejected, because restoring the wrong data is worse than not restoring. Imported files
   have no cluster ID and must be selected explicitly. Talos snapshots also lack one, but are accepted because etcd-dr
   stored them for this cluster. Configured external backups are accepted unless they come from several clusters.
-
-Surviving members:
-
-- Members are ranked by applied index, then term, then revision. Applied entries are committed and identical on all
-  members (Raft's state machine safety). The term is secondary, because an isolated member increments it with every
-  failed election. If an index is unknown (etcd 3.4 and older), only revisions are compared.
-- A stopped member's data is its database together with its WAL (`workflows/wal_replay`).
-- Members with incorrect data are excluded. A member that cannot start is eligible if its files yield a complete state.
-  Members whose files could not be examined are reported, because they may have newer data.
 """
 
 from __future__ import annotations
@@ -32,10 +21,8 @@ from datetime import datetime, timedelta
 from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
 from etcd_dr.domain.changes.selection import RestorePointSelection, select_restore_point, select_snapshot
 from etcd_dr.domain.cluster import format_etcd_id, parse_etcd_id
-from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.external_backups.ledger import group_backups_by_cluster
-from etcd_dr.domain.members.observation import NOT_PROBED
-from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
+from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import (
     NO_PRECONDITIONS,
     REQUESTED_RESTORE_POINT,
@@ -77,7 +64,7 @@ class LogReadResult:
     """The result of reading the change log up to the selected restore point.
 
     `restore_point` is the last point that was read, or None if the log is unreadable. `is_explicit` is true if the
-    user specified the restore point.
+    user specified the restore point. `is_damaged` is true if `problem` proves that no one can read further.
     """
 
     selection: RestorePointSelection
@@ -85,6 +72,7 @@ class LogReadResult:
     segment_interval: timedelta | None = None
     problem: str = ""
     is_explicit: bool = False
+    is_damaged: bool = False
 
     @property
     def snapshot(self) -> Snapshot:
@@ -332,10 +320,6 @@ def _default_snapshot(
             snapshot, known_cluster_ids, options, is_requested=False, has_several_clusters=has_several_clusters
         )
         if not rejection:
-            if snapshot.signature.status is SignatureStatus.NOT_CHECKED and catalog.unsigned:
-                return _encrypted_or_not(snapshot, catalog.unsigned[-1])
-            if snapshot.signature.is_inferred and catalog.unsigned and catalog.unsigned[-1].order > snapshot.order:
-                return _signed_or_not(snapshot, catalog.unsigned[-1])
             newer = describe_skipped(catalog, after=snapshot)
             catalog_notes = [newer] if newer else []
             if catalog.has_unchecked_signatures:
@@ -368,32 +352,6 @@ def _default_snapshot(
         (),
         Preconditions(hint(_explain_no_snapshot(catalog, skipped), *unreadable)),
     )
-
-
-def _encrypted_or_not(encrypted: Snapshot, unencrypted: Snapshot) -> SnapshotChoice:
-    """Without signatures, a forged snapshot looks like one from an operator whose encryption was disabled."""
-    problem = hint(
-        f"the newest snapshot, {unencrypted.id}, is not encrypted and has no trusted signature. Either encryption was "
-        "disabled, or someone else has written to the store. Nothing was changed",
-        "To restore the last encrypted snapshot, run:",
-        ShellCommand(f"etcd-dr restore {encrypted.id}"),
-        "If you have disabled encryption, run:",
-        ShellCommand("etcd-dr restore --no-encryption"),
-    )
-    return SnapshotChoice(None, (), Preconditions(problem))
-
-
-def _signed_or_not(signed: Snapshot, unsigned: Snapshot) -> SnapshotChoice:
-    """The key file lists no signer, so its owner may never have given the operator a signing key."""
-    problem = hint(
-        f"the newest snapshot, {unsigned.id}, has no trusted signature, unlike earlier ones. Either the operator has no "
-        "signing key, or someone else has written to the store. Nothing was changed",
-        "To restore the last signed snapshot, run:",
-        ShellCommand(f"etcd-dr restore {signed.id}"),
-        "If the newest snapshot is yours, run:",
-        ShellCommand(f"etcd-dr restore {unsigned.id} --trust-unsigned {unsigned.id}"),
-    )
-    return SnapshotChoice(None, (), Preconditions(problem))
 
 
 def _explain_no_snapshot(catalog: Catalog, skipped: Sequence[str]) -> str:
@@ -438,8 +396,11 @@ def _rejection_reason(
         expected_ids = ", ".join(format_etcd_id(value) for value in known_cluster_ids)
         stored_id = snapshot.summary.cluster_id or snapshot.summary.talos_ca
         return f"the snapshot is from etcd cluster {stored_id}, but this cluster is {expected_ids}"
-    if is_requested:
-        return ""
+    return "" if is_requested else explain_not_default(snapshot, has_several_clusters=has_several_clusters)
+
+
+def explain_not_default(snapshot: Snapshot, *, has_several_clusters: bool) -> str:
+    """Return why an undamaged snapshot is restored only if the user selects it, or an empty string."""
     if not snapshot.is_verified:
         return hint(
             "the snapshot is not verified", "To verify it, run:", ShellCommand(f"etcd-dr snapshot verify {snapshot.id}")
@@ -479,129 +440,6 @@ def _truncate_skipped(skipped: list[str]) -> tuple[str, ...]:
     return (*skipped[:_MAX_LISTED_SNAPSHOTS], *([f"skipped {format_count(more, 'more snapshot')}"] if more > 0 else []))
 
 
-@dataclass(frozen=True, slots=True)
-class SurvivorChoice:
-    """The surviving member that was chosen for a rebuild, or the reason why no member is usable.
-
-    `unreadable_advice` has a hint for each of the `unreadable_members`.
-    """
-
-    survivor: MemberAssessment | None
-    reasons: tuple[str, ...] = ()
-    preconditions: Preconditions = NO_PRECONDITIONS
-    unreadable_members: tuple[MemberAssessment, ...] = ()
-    unreadable_advice: tuple[str, ...] = ()
-
-
-def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorChoice:
-    survivors = [m for m in assessment.members if _is_usable_source(m)]
-    newest_index = max((m.applied_index or 0 for m in survivors), default=0)
-    others = (m for m in assessment.members if m not in survivors and _may_have_writes_after(m, newest_index))
-    unreadable = tuple(filter(_has_unreadable_data, others))
-    advice = tuple(_unreadable_data_advice(assessment, member) for member in unreadable)
-    if not survivors:
-        reason = "no member with usable data was found"
-        if unreadable:
-            reason = hint(f"cannot read the data of {', '.join(m.name for m in unreadable)}", *dict.fromkeys(advice))
-        return SurvivorChoice(
-            None, preconditions=Preconditions(reason), unreadable_members=unreadable, unreadable_advice=advice
-        )
-    has_applied_index = all(m.applied_index is not None for m in survivors)
-    survivors.sort(key=lambda member: _survivor_sort_key(member, has_applied_index=has_applied_index))
-    requested = next((m for m in survivors if m.name == options.member), None)
-    if options.member and requested is None:
-        names = ", ".join(m.name for m in survivors)
-        return SurvivorChoice(
-            None,
-            preconditions=Preconditions(f"{options.member} has no usable data (members with usable data: {names})"),
-            unreadable_members=unreadable,
-            unreadable_advice=advice,
-        )
-    best = requested or survivors[0]
-    reasons = [
-        f"{best.name} ({_format_raft_position(best)}) was chosen over {m.name} ({_format_raft_position(m)})"
-        for m in survivors
-        if m is not best
-    ]
-    if reasons and has_applied_index and requested is None:
-        reasons.append(
-            "members apply only committed entries, so the member with the highest applied index has the newest "
-            "data, regardless of its Raft term"
-        )
-    needs_confirmation = bool(assessment.data_conflict) and requested is None
-    terms = (
-        Preconditions.require_flags(f"--method rebuild --member {best.name}", assessment.data_conflict)
-        if needs_confirmation
-        else NO_PRECONDITIONS
-    )
-    return SurvivorChoice(best, tuple(reasons), terms, unreadable, advice)
-
-
-def unreadable_member_notes(choice: SurvivorChoice) -> tuple[str, ...]:
-    return tuple(
-        hint(f"cannot read the data on {member.name}, which may be newer", advice)
-        for member, advice in zip(choice.unreadable_members, choice.unreadable_advice, strict=True)
-    )
-
-
-def replay_problem(member: MemberAssessment) -> str:
-    """Return why the member's WAL was not replayed, if the cause is not in the member's files."""
-    result = member.inspection.replay if member.inspection is not None else NOT_PROBED
-    if result.failure is not None:
-        return hint(f"cannot copy the files of {member.name}: {result.failure.message}", result.failure.next_step)
-    return result.value.obstacle if result.value is not None and result.value.can_be_retried else ""
-
-
-def _unreadable_data_advice(assessment: Assessment, member: MemberAssessment) -> str:
-    if problem := replay_problem(member):
-        return hint(f"Note that {problem}")
-    if member.data is not None and member.data.is_lost_on_exit:
-        return (
-            f"Do not stop etcd on {member.node}. Its data files were deleted and exist only while etcd keeps them "
-            "open. To retry reading them, create the plan again."
-        )
-    return assessment.platform.inspection.unreadable_data_hint(member)
-
-
-def _may_have_writes_after(member: MemberAssessment, index: int) -> bool:
-    wal = member.readable_wal
-    return wal is None or bool(wal.problem) or not index or wal.writes_after(index) > 0
-
-
-def _has_unreadable_data(member: MemberAssessment) -> bool:
-    data = member.data
-    if member.verdict is MemberVerdict.DOWN or (member.verdict is MemberVerdict.DAMAGED and replay_problem(member)):
-        return True
-    if member.replay is not None:
-        return False
-    return member.verdict is MemberVerdict.DAMAGED and member.is_unresponsive and data is not None and data.peek is None
-
-
-def _is_usable_source(member: MemberAssessment) -> bool:
-    if not member.can_be_source or member.revision is None or not (member.endpoint or member.launch):
-        return False
-    version = EtcdVersion.parse(member.version or "")
-    return member.verdict is not MemberVerdict.LEARNER or version is None or version.learner_serves_snapshots
-
-
-def _survivor_sort_key(member: MemberAssessment, *, has_applied_index: bool) -> tuple[bool, int, int, int, int, str]:
-    """Return a sort key that puts the member with the newest data first.
-
-    If two members have equally recent data, a responding member is preferred, because it can stream a snapshot that
-    includes a checksum. A damaged member comes last.
-    """
-    index = (member.applied_index or 0) if has_applied_index else 0
-    term = (member.raft_term or 0) if has_applied_index else 0
-    condition = (not member.verdict.is_reachable) + (member.verdict is MemberVerdict.DAMAGED)
-    return (member.is_disputed, -index, -term, -(member.revision or 0), condition, member.name)
-
-
-def _format_raft_position(member: MemberAssessment) -> str:
-    term = member.raft_term
-    index = member.applied_index
-    return f"term {term or 'unknown'}, applied index {index or 'unknown'}, revision {member.revision}"
-
-
 def snapshot_source(snapshot: Snapshot, restore_point: LogRestorePoint | None = None) -> SourceChoice:
     """Return the `SourceChoice` for restoring from a snapshot.
 
@@ -623,21 +461,4 @@ def snapshot_source(snapshot: Snapshot, restore_point: LogRestorePoint | None = 
         alarms=database.alarms,
         has_trailer=manifest.trailer_digest is not None,
         etcd_version=manifest.source.etcd_version,
-    )
-
-
-def survivor_source(survivor: MemberAssessment) -> SourceChoice:
-    """Return a `SourceChoice` for recovering from a surviving member.
-
-    The member's stored alarms are not known yet, so all alarm types are assumed to be active. A trailing checksum is
-    expected only if the member is running, because streamed snapshots include it and copied database files do not.
-    """
-    return SourceChoice(
-        kind="survivor",
-        name=survivor.name,
-        revision=survivor.revision,
-        plain_size_bytes=survivor.source_bytes,
-        alarms=("CORRUPT", "NOSPACE"),
-        has_trailer=survivor.verdict.is_reachable,
-        etcd_version=survivor.version,
     )

@@ -16,7 +16,8 @@ from etcd_dr.domain.readiness.ownership import MISMATCH_HINT, RunningCluster, de
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import DECRYPTABLE_SNAPSHOT, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.losses import explain_unknown_age
-from etcd_dr.domain.recovery.planning.source_choice import is_foreign, replay_problem
+from etcd_dr.domain.recovery.planning.source_choice import is_foreign
+from etcd_dr.domain.recovery.planning.survivor_choice import replay_problem
 from etcd_dr.domain.snapshots.data_age import describe_older_data
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.hints import ShellCommand, hint

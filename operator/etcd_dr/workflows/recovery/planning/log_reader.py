@@ -17,7 +17,7 @@ from etcd_dr.domain.recovery.planning.source_choice import (
 )
 from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.text import format_timestamp
-from etcd_dr.errors import Cancelled, EtcdDrError
+from etcd_dr.errors import Cancelled, EtcdDrError, ManifestInvalid, ManifestVersionUnknown, SnapshotDamaged
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.workflows.archive import Archive
@@ -42,6 +42,7 @@ class RecoveryLogReader:
         """
         requested = selection.restore_point
         problem = ""
+        is_damaged = False
         progress = _LogReadProgress(requested)
         try:
             if requested.segments:
@@ -49,6 +50,7 @@ class RecoveryLogReader:
         except Cancelled:
             raise
         except EtcdDrError as error:
+            is_damaged = _proves_damage(error)
             advice = error.next_step or hint(
                 "Check which period the change log covers:", ShellCommand("etcd-dr snapshot list")
             )
@@ -68,7 +70,15 @@ class RecoveryLogReader:
             segment_interval=recent_segment_interval(log),
             problem=problem,
             is_explicit=is_explicit,
+            is_damaged=is_damaged,
         )
+
+
+def _proves_damage(error: BaseException) -> bool:
+    """Return whether a segment's bytes are wrong. The reader also reports a segment that it cannot fetch as damaged."""
+    if isinstance(error, ManifestVersionUnknown) or not isinstance(error, SnapshotDamaged | ManifestInvalid):
+        return False
+    return not isinstance(error.__cause__, EtcdDrError) or _proves_damage(error.__cause__)
 
 
 class _LogReadProgress:

@@ -11,6 +11,7 @@ from etcd_dr.domain.recovery.execution.journal import RecoveryLock
 from etcd_dr.domain.recovery.planning.method_choice import recommended_candidate, restore_candidate
 from etcd_dr.domain.recovery.planning.method_order import less_destructive_methods
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.unusable_data import UnusableData
 from etcd_dr.errors import DecryptionFailed, EtcdDrError, FileUnreadable, IdentityMissing, RecipientInvalid, StoreError
 from etcd_dr.hints import hint
 from etcd_dr.ports.programs import find_restore_tools
@@ -38,6 +39,7 @@ class RecoveryOverview:
     lock: RecoveryLock | None = None
     restored_snapshot: Snapshot | None = None
     key_error: EtcdDrError | None = None
+    unusable_backups: Sequence[UnusableData] = ()
 
     @property
     def assessment(self) -> Assessment:
@@ -68,7 +70,7 @@ def build_overview(
     tools: RecoveryToolset,
     unselected_stores: Sequence[Archive],
     complete_commands: Callable[[str], str],
-    scan_problem: str,
+    unusable_backups: Sequence[UnusableData],
 ) -> RecoveryOverview:
     """Propose recovery methods, and test whether this machine can read the snapshot that a restore would use."""
     tool_versions = [program.version for program in find_restore_tools(tools.programs)]
@@ -81,7 +83,9 @@ def build_overview(
             warnings.append("the change log is available only in a copy, which may lack the newest changes")
     if logged is not None and warnings:
         logged = replace(logged, segment_interval=None)  # The interval does not limit the lag of a copy.
-    candidates = propose_recovery(result, options=options, tools=tool_versions, log_reading=logged)
+    candidates = propose_recovery(
+        result, options=options, tools=tool_versions, log_reading=logged, unusable_backups=unusable_backups
+    )
 
     restored = _restored_snapshot(candidates, result)
     key_error, key_message = _try_key(restored, archive, tools)
@@ -93,10 +97,12 @@ def build_overview(
 
     if result.assessment.server is not None:  # The manual steps for a distribution's server include etcd-dr commands.
         candidates = tuple(_with_completed_commands(candidate, complete_commands) for candidate in candidates)
-    reasons = [*filter(None, (key_message, scan_problem))]
+    reasons = [key_message] if key_message else []
     switches = [IDENTITY_FLAG] if key_error is not None else []
     candidates = tuple(_extend_restore_candidate(candidate, reasons, switches, warnings) for candidate in candidates)
-    return RecoveryOverview(result, candidates, restored_snapshot=restored, key_error=key_error)
+    return RecoveryOverview(
+        result, candidates, restored_snapshot=restored, key_error=key_error, unusable_backups=unusable_backups
+    )
 
 
 def _try_key(

@@ -28,6 +28,7 @@ from etcd_dr.domain.recovery.planning.source_choice import (
     select_log_restore_point,
 )
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.unusable_data import UnusableData
 from etcd_dr.ports.context import Context
 from etcd_dr.workflows.recovery.inspection.assess import AssessmentResult
 from etcd_dr.workflows.recovery.planning.log_reader import RecoveryLogReader
@@ -71,6 +72,7 @@ def propose_recovery(
     options: PlanOptions = DEFAULT_OPTIONS,
     tools: Sequence[EtcdVersion] | None = None,
     log_reading: LogReadResult | None = None,
+    unusable_backups: Sequence[UnusableData] = (),
 ) -> tuple[Candidate, ...]:
     """Return all candidate recovery methods, least destructive first.
 
@@ -87,6 +89,8 @@ def propose_recovery(
             log_reading,
             result.past_recoveries,
             result.gathered.log.value,
+            result.gathered.log.failure,
+            unusable_backups,
         )
     )
 
