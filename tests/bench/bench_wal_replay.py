@@ -48,7 +48,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from etcd_dr import boltdb
 from etcd_dr.domain.wal_replay.result import BaseState
-from etcd_dr.workflows.wal_replay.local_files import copy_database, find_local_member
+from etcd_dr.workflows.wal_replay.local_files import copy_database, read_local_log
 from etcd_dr.workflows.wal_replay.member_state import MemberFileAccess, OtherEvidence, build_member_state
 from fakes.context import fake_context
 
@@ -56,7 +56,7 @@ member, tools, mode = Path(sys.argv[1]), Path(sys.argv[2]), sys.argv[3]
 if mode == "verify":
     sys.exit(not boltdb.examine(member / "snap/db").is_intact)
 context = fake_context()
-log = find_local_member(member).log
+log = read_local_log(member / "wal")
 files = MemberFileAccess(lambda path: copy_database(member / "snap/db", context, path), log.file_names, log.read_wal)
 if mode == "search":
     files = replace(files, copy_database=lambda path: os.link(member / "snap/db", path))

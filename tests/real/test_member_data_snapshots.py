@@ -24,7 +24,7 @@ from etcd_dr.boltdb.single_pages import read_metas
 from etcd_dr.domain.talos.node_state import FileEntry
 from etcd_dr.domain.write_ahead_log import ENTRY_RECORD, iter_wal_records
 from etcd_dr.errors import EtcdError, FileUnreadable, SnapshotDamaged, UsageError
-from etcd_dr.workflows.external_backups.unwrap import unwrap_file
+from etcd_dr.workflows.external_backups.inspection import inspect_file
 from etcd_dr.workflows.talos.disaster_copy import open_best_copy
 from fakes.talos import FakeFleet
 from fakes.toolset import FakeToolset
@@ -451,11 +451,8 @@ def test_the_wal_counts_toward_the_size_limit(member: Member, tmp_path: Path) ->
     tools = FakeToolset(scratch=DirectoryScratch(tmp_path))
     limit_bytes = member.database.stat().st_size + 1
 
-    with (
-        pytest.raises(SnapshotDamaged),
-        unwrap_file(archive(member, "zip"), name="zip", dependencies=tools, limit_bytes=limit_bytes, with_member=True),
-    ):
-        pass
+    with pytest.raises(SnapshotDamaged):
+        inspect_file(archive(member, "zip"), dependencies=tools, limit_bytes=limit_bytes)
 
 
 @pytest.mark.parametrize("is_packed", [True, False])

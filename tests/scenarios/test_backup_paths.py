@@ -175,13 +175,19 @@ def test_entry_of_an_ambiguous_archive_is_selected_by_its_path(cli: CommandLine)
     assert downloaded(cli) == entries["a/etcd.db"]
 
 
-def test_data_directory_means_its_member_and_names_the_other_backups(cli: CommandLine) -> None:
-    directory = write_backups(cli, {"member.bak/snap/db": NEW[:-32], "member/snap/db": OLD[:-32]})
+def test_user_chooses_between_a_member_and_a_higher_revision_in_its_data_directory(cli: CommandLine) -> None:
+    files = {"member.bak/snap/db": NEW[:-32], "member/snap/db": OLD[:-32]}
+    directory = write_backups(cli, files, interval=timedelta())
 
-    result = download(cli, directory)
+    ambiguous = download(cli, directory, "-o", "json")
+    listed = cli("keys", "list", "--all", "--from", directory, "-o", "json")
+    download(cli, directory / "member")
 
+    assert f"{directory}/member.bak (" in ambiguous.error["next_step"]
+    assert f"{directory}/member (" in ambiguous.error["next_step"]
+    assert listed.document["count"] == 100
+    assert f"{directory}/member.bak" in listed.err
     assert downloaded(cli) == OLD
-    assert f"{directory}/member.bak" in result.err
 
 
 def test_archive_of_an_entire_machine_is_read(cli: CommandLine) -> None:

@@ -29,7 +29,7 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.errors import SnapshotDamaged, UnsupportedFormat
 from etcd_dr.workflows.external_backups.import_file import ImportOutcome, ImportRequest, import_file, import_object
-from etcd_dr.workflows.external_backups.unwrap import inspect_file
+from etcd_dr.workflows.external_backups.inspection import inspect_file
 from fakes.backup_files import flip_bit, snapshot_bytes, tar_archive, zip_archive
 from fakes.catalog import snapshot, utc_time
 from fakes.codec import FakeEncoder

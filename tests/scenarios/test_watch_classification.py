@@ -73,7 +73,7 @@ FAILED_BACKUPS = {
     "tar.tmp": truncated(tar_archive({"data": SNAPSHOT})),
     "pki.tgz": gzip.compress(tar_archive({"noise": NOISE, "data": SNAPSHOT}))[:-300],
     "nested.tmp": tar_archive({**PKI, "data.gz": gzip.compress(DAMAGED)}),
-    "two-databases.tmp": tar_archive({"main": SNAPSHOT, "events": SNAPSHOT}),
+    "hidden-backup.tar": tar_archive({"old.db": SNAPSHOT, "new.db.age": ENCRYPTED}),
     "truncated.zst": truncated(zstandard.compress(SNAPSHOT)),
     "truncated.bz2": truncated(bz2.compress(SNAPSHOT)),
     "fri.db": ERROR,

@@ -225,7 +225,7 @@ def test_ledger_in_the_wording_of_an_earlier_release_gives_the_same_result(backu
     before = backups.cli(*command)
     [ledger] = Path(backups.cli.store).rglob("watched.json")
     current = ledger.read_text()
-    earlier = current.replace("the file is empty", "has 0 bytes").replace("logs, text files,", "logs, texts,")
+    earlier = current.replace("the file is empty", "has 0 bytes").replace("text files", "logs, texts,")
     assert "has 0 bytes" in earlier
     assert "logs, texts," in earlier
     ledger.write_text(earlier)

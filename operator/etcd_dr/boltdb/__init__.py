@@ -29,6 +29,7 @@ from etcd_dr.boltdb.reader import (
     newest_records,
     open_versions,
     padded_end,
+    peek_file,
     placed_records,
     records_with,
 )
@@ -44,6 +45,7 @@ __all__ = [
     "newest_records",
     "open_versions",
     "padded_end",
+    "peek_file",
     "placed_records",
     "records_with",
 ]

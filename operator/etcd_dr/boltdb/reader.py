@@ -12,11 +12,11 @@ from pathlib import Path
 
 from etcd_dr.boltdb.contents import parse_downgrade_target
 from etcd_dr.boltdb.findings import Findings
-from etcd_dr.boltdb.peek import FileVersions, find_padded_end, records_backwards
+from etcd_dr.boltdb.peek import FileVersions, find_padded_end, peek, records_backwards
 from etcd_dr.boltdb.single_pages import PeekFailed, ReadAt
 from etcd_dr.boltdb.source import TrailerCheck, open_source
 from etcd_dr.boltdb.worker_pool import LARGE_FILE_BYTES, worker_pool
-from etcd_dr.domain.database import Examination, HashKv
+from etcd_dr.domain.database import DatabasePeek, Examination, HashKv
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.errors import SnapshotDamaged
 from etcd_dr.hints import ShellCommand, hint
@@ -170,6 +170,15 @@ def padded_end(path: Path) -> int | None:
     """Return the length of the snapshot without trailing padding, or None if the file is not padded."""
     with path.open("rb") as file:
         return find_padded_end(lambda offset, count: os.pread(file.fileno(), count, offset), path.stat().st_size)
+
+
+def peek_file(source: Source) -> DatabasePeek | None:
+    """Read the revision and the members from a few pages. Return None if these are damaged or are not etcd's."""
+    try:
+        with _open_reader(source, in_place=False) as read_at:
+            return peek(read_at)
+    except SnapshotDamaged:
+        return None
 
 
 def newest_records(source: Source) -> Iterator[tuple[bytes, bytes]]:

@@ -6,6 +6,7 @@ import os
 import re
 from collections.abc import Iterable
 from contextlib import ExitStack, closing, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -16,7 +17,7 @@ from etcd_dr.errors import ConfigError, UsageError
 
 if TYPE_CHECKING:
     from etcd_dr.config.target import Target
-    from etcd_dr.workflows.external_backups.locations import BackupLocation
+    from etcd_dr.workflows.external_backups.locations import BackupPlace
     from etcd_dr.workflows.external_backups.resolve import ResolvedBackup
     from etcd_dr.workflows.external_backups.unwrap import UnwrapDependencies
 
@@ -66,12 +67,12 @@ def local_settings(invocation: Invocation) -> Target:
 
 def open_place(
     invocation: Invocation, argument: str, cleanup: ExitStack, dependencies: UnwrapDependencies
-) -> Path | BackupLocation:
+) -> Path | BackupPlace:
     """Return the local path, or the location in a bucket, that an argument specifies."""
     if not _URL.match(argument):
         return Path(argument)
     from etcd_dr.wiring.stores import open_store
-    from etcd_dr.workflows.external_backups.locations import BackupBucket
+    from etcd_dr.workflows.external_backups.locations import locate_key
 
     config = invocation.config()
     try:
@@ -81,7 +82,7 @@ def open_place(
     if section.directory is not None:
         return section.directory.path
     store = cleanup.enter_context(closing(open_store(section, dependencies.context, None, allow_empty_segments=True)))
-    return BackupBucket(store, section.prefix, cleanup, dependencies)
+    return replace(locate_key(store, section.prefix, cleanup, dependencies), to_argument=section.url_with_settings)
 
 
 def report_choice(invocation: Invocation, resolved: ResolvedBackup, warnings: Iterable[str] | None = None) -> None:

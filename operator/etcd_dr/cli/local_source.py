@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -12,8 +13,10 @@ from etcd_dr.cli.invocation import Invocation
 from etcd_dr.config.target import Target
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.toolset import ConfiguredToolset
-from etcd_dr.workflows.external_backups.locations import BackupSource
-from etcd_dr.workflows.external_backups.resolve import open_resolved
+from etcd_dr.workflows.external_backups.data_directory import open_backup
+from etcd_dr.workflows.external_backups.resolve import resolve_backup
+from etcd_dr.workflows.external_backups.sources import BackupSource
+from etcd_dr.workflows.external_backups.survey import SearchOptions
 from etcd_dr.workflows.keys.data_directory import is_data_directory
 
 _Opened = TypeVar("_Opened")
@@ -34,6 +37,9 @@ def open_local_source(
     context: Context,
 ) -> Iterator[_Opened]:
     tools = ConfiguredToolset(Target(encryption=invocation.encryption()), context, environ=invocation.environment)
-    with open_resolved(path, open_source, wal_dir=invocation.wal_directory, dependencies=tools) as (opened, resolved):
-        report_choice(invocation, resolved)
-        yield opened
+    open_data = partial(open_backup, dependencies=tools)
+    options = SearchOptions(tools, open_data, invocation.wal_directory, prefers_member=True)
+    with resolve_backup(path, options) as resolved:
+        report_choice(invocation, resolved.accept(skip_damaged=True))
+        with open_source(resolved.source) as opened:
+            yield opened

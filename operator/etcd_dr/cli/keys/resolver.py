@@ -7,8 +7,8 @@ no store is configured.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
-from datetime import UTC, datetime
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from datetime import datetime
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -20,54 +20,24 @@ from etcd_dr.cli.keys.damage import report_damage
 from etcd_dr.cli.local_source import is_local_source, open_local_source
 from etcd_dr.cli.snapshots.parameters import RestorePointOptions
 from etcd_dr.cli.snapshots.selection import default_selector, parse_choice, read_trusted_catalog, resolve_restore_point
-from etcd_dr.cli.snapshots.status import detect_plain_database
 from etcd_dr.config.target import Target
-from etcd_dr.domain.backup_names import parse_backup_name
 from etcd_dr.domain.keys.damage import DatabaseDamage
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import UsageError
 from etcd_dr.ports.context import Context
-from etcd_dr.wiring.members import make_scratch
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.changes.read import read_change_log
-from etcd_dr.workflows.external_backups.archives import UnwrappedMember
-from etcd_dr.workflows.external_backups.locations import BackupSource
+from etcd_dr.workflows.external_backups.sources import BackupSource
 from etcd_dr.workflows.history.cluster import ClusterHistory, PrimaryT
 from etcd_dr.workflows.history.databases import (
     OpenDatabase,
-    open_examined,
     open_file,
     open_live_snapshot,
     open_stored,
 )
-from etcd_dr.workflows.keys.data_directory import find_data_directory
 
 if TYPE_CHECKING:
     from etcd_dr.workflows.history.stored import StoredHistory  # Loads numpy.
-
-
-def _open_member_data(
-    invocation: Invocation, path: Path, context: Context
-) -> AbstractContextManager[OpenDatabase] | None:
-    """Return a context manager that opens an etcd member's database, or None if `path` has no member data.
-
-    As in etcd, the `ETCD_WAL_DIR` environment variable can specify a separate WAL directory.
-    """
-    with suppress(OSError):
-        if path.name != "db" and path.is_file():
-            return None
-    data_dir = find_data_directory(path, wal=invocation.wal_directory)
-    if data_dir is None:
-        return None
-
-    from etcd_dr.workflows.keys.wal_history.opening import open_data_directory  # Slow to import.
-
-    return open_data_directory(
-        data_dir,
-        scratch=make_scratch(Target()),
-        warn=lambda text: invocation.warn_about_selection(escape_unprintable(text)),
-        context=context,
-    )
 
 
 class DatabaseResolver:
@@ -155,30 +125,19 @@ class DatabaseResolver:
             yield database
 
     def _open_file(self, source: BackupSource) -> AbstractContextManager[OpenDatabase]:
-        path = source.path
-        if (opened := _open_member_data(self._invocation, path, self._context)) is not None:
-            return opened
-        if not source.entry and detect_plain_database(path) is not None:
-            taken_at = parse_backup_name(path.name).taken_at or datetime.fromtimestamp(path.stat().st_mtime, UTC)
-            return open_examined(path, name=str(path), taken_at=taken_at, context=self._context)
+        if source.member is None:
+            return open_file(source, context=self._context)
+        from etcd_dr.workflows.keys.wal_history.opening import open_member_history  # Slow to import.
 
-        tools = ConfiguredToolset(Target(encryption=self._invocation.encryption()), self._context)
-
-        def open_member(database: Path, member: UnwrappedMember) -> AbstractContextManager[OpenDatabase]:
-            from etcd_dr.workflows.keys.wal_history.opening import open_archived_member  # Slow to import.
-
-            return open_archived_member(
-                path,
-                database,
-                member,
-                wal_dir=self._invocation.wal_directory,
-                directories=tools.directories,
-                scratch=tools.scratch,
-                warn=self._warn,
-                context=self._context,
-            )
-
-        return open_file(source, dependencies=tools.with_identities(), open_member=open_member)
+        tools = ConfiguredToolset(Target(), self._context)
+        return open_member_history(
+            source,
+            source.member,
+            directories=tools.directories,
+            scratch=tools.scratch,
+            warn=self._warn,
+            context=self._context,
+        )
 
     @contextmanager
     def _open_history(

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
+from etcd_dr.cli.backup_argument import report_choice
 from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.process import cancel_on_signals
@@ -15,7 +17,7 @@ from etcd_dr.domain.changes.change_log import RestorePoint
 from etcd_dr.domain.external_backups.file_kind import InspectedFile
 from etcd_dr.domain.text import format_count
 from etcd_dr.wiring.toolset import ConfiguredToolset
-from etcd_dr.workflows.external_backups.unwrap import inspect_file
+from etcd_dr.workflows.external_backups.inspection import inspect_file
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 
@@ -29,7 +31,12 @@ def examine_file(invocation: Invocation, file: Path, *, full: bool) -> Inspected
             Target(encryption=invocation.encryption()), invocation.context(cancellation)
         ).with_identities()
         return inspect_file(
-            file, dependencies=ports, with_hash_kv=full, with_usage=full or None, check_trailer=full or None
+            file,
+            dependencies=ports,
+            with_hash_kv=full,
+            with_usage=full or None,
+            check_trailer=full or None,
+            on_resolved=partial(report_choice, invocation),
         )
 
 

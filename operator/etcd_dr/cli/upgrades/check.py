@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -25,7 +26,6 @@ from etcd_dr.cli.snapshots.parameters import RestorePointOptions
 from etcd_dr.cli.snapshots.selection import parse_choice, read_trusted_catalog, resolve_snapshot
 from etcd_dr.cli.stop_hints import LIST_SNAPSHOTS_HINT
 from etcd_dr.cli.upgrades.inspection import open_and_inspect
-from etcd_dr.config.target import Target
 from etcd_dr.documents.upgrades import UpgradeCheckDocument
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.upgrade_facts import SETTINGS, MemberUpgradeFacts
@@ -39,9 +39,8 @@ from etcd_dr.ports.context import Context
 from etcd_dr.wiring.platforms import advice_platform, platform_wiring
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.wiring.upgrades import read_directory
-from etcd_dr.workflows.external_backups.locations import BackupSource
-from etcd_dr.workflows.external_backups.unwrap import unwrap_file
-from etcd_dr.workflows.keys.data_directory import is_data_directory
+from etcd_dr.workflows.external_backups.sources import BackupSource
+from etcd_dr.workflows.external_backups.unwrap import describe_database
 from etcd_dr.workflows.upgrades.check import check_cluster, check_file, take_rollback_snapshot
 from etcd_dr.workflows.upgrades.survey import member_from_snapshot, member_from_stored_snapshot
 
@@ -134,7 +133,7 @@ def _inspect_offline_source(
 ) -> MemberUpgradeFacts:
     if is_local_source(invocation, source):
         return stack.enter_context(
-            open_local_source(invocation, Path(source), partial(_inspect_file, invocation, context), context)
+            open_local_source(invocation, Path(source), partial(_inspect_file, context), context)
         )
 
     access = stack.enter_context(open_cluster(invocation, context, all_stores=True))
@@ -147,13 +146,12 @@ def _inspect_offline_source(
 
 
 @contextmanager
-def _inspect_file(invocation: Invocation, context: Context, source: BackupSource) -> Iterator[MemberUpgradeFacts]:
-    if is_data_directory(str(source.path)):
-        yield read_directory(source.path, context, wal=invocation.environment.get("ETCD_WAL_DIR"))
-        return
-    toolset = ConfiguredToolset(Target(encryption=invocation.encryption()), context).with_identities()
-    with unwrap_file(source.path, name=source.name, entry=source.entry, dependencies=toolset) as plain:
-        yield member_from_snapshot(plain.path, name=source.name)
+def _inspect_file(context: Context, source: BackupSource) -> Iterator[MemberUpgradeFacts]:
+    local = source.member.local if source.member is not None else None
+    if local is not None and os.path.isdir(source.name):  # noqa: PTH112 - `snap/db` stands for the database alone.
+        yield read_directory(Path(source.name), context, wal=str(local.wal_dir or ""))
+    else:
+        yield member_from_snapshot(describe_database(replace(source, member=None)).path, name=source.name)
 
 
 def _check_page(invocation: Invocation, report: UpgradeReport) -> Page:

@@ -15,8 +15,8 @@ from etcd_dr.domain.backup_names import normalize_file_name, parse_backup_name, 
 from etcd_dr.domain.external_backups.file_kind import BackupContent
 
 _FLAGS = re.IGNORECASE | re.ASCII
-_LAYER_EXTENSION = r"\.(?:t?gz|t?zst|t?xz|t?bz2|zlib|lz4|7z|z|zip|tar|age|gpg|pgp|enc)"
-_LAYER_AND_NUMBER_SUFFIXES = re.compile(rf"(?:{_LAYER_EXTENSION}|[._-]\d[\dTZ:]*)+$", _FLAGS)
+_LAYER_EXTENSION = r"\.(?:t?gz|t?zst|t?xz|t?bz2|zlib|lz4|7z|z|zip|tar|age|gpg|pgp|asc|enc)"
+_LAYER_AND_NUMBER_SUFFIXES = re.compile(rf"(?:{_LAYER_EXTENSION}|[._-]\d[\dTZ:]*|\.~\d+~)+$", _FLAGS)
 _EXTENSIONS = re.compile(r"(?:\.[a-z][a-z0-9]{0,9})+$", _FLAGS)
 _DATABASE_STEM = re.compile(r"(?:.*\.)?db|.*\.(?:snap|snapshot|backup)", _FLAGS)
 _UNRELATED_EXTENSION = re.compile(r"\.(?!(?:bak|bkp|bin|dat|dump)$)[a-z][a-z0-9]{0,9}$", _FLAGS)
@@ -25,28 +25,6 @@ _AUXILIARY_KEYWORD = re.compile(
     r"(?<![a-z])(?:pki|certs?|certificates?|ssl|tls|keys?|token|manifests?|configs?|logs?|lock|lockfile|pid|status"
     r"|done|ok|success|completed?|stamp|timestamp|checksums?)(?![a-z])",
     _FLAGS,
-)
-_AUXILIARY_NAMES: tuple[tuple[str, re.Pattern[str]], ...] = tuple(
-    (description, re.compile(pattern, _FLAGS))
-    for description, pattern in (
-        ("unfinished files (.part, .tmp)", r".*\.(?:part\d*|tmp|partial|swp)"),
-        ("OpenShift static pod resources, which a restore also needs", r"(?:.*/)?static_kuberesources_.*"),
-        ("delta snapshots and upload chunks of etcd-backup-restore", r"(?:.*/)?(?:Incr|Chunk)-\d+-\d+-\d+.*"),
-        (
-            "metadata files of backup tools",
-            r"(?:.*/)?(?:control/.*|_etcd_backup\.meta|Thumbs\.db|.*\.(?:meta|rkestate|json|ya?ml))",
-        ),
-        (
-            "checksums and signatures",
-            r".*\.(?:sha\d+(?:sums?)?|md5(?:sums?)?|asc|sig|minisig)|(?:.*/)?(?:sha\d+|md5)sums?(?:\.txt)?",
-        ),
-        ("lock files", r".*\.(?:lock|lck|pid)"),
-        (
-            "logs, text files, keys and scripts",
-            r".*\.(?:log|out|err|txt|md|html?|csv|sh|py|conf|cfg|ini|service|pem|crt|cer|key|pub|rpm|deb|iso|img)",
-        ),
-        ("etcd's write-ahead log and raft snapshots", r"(?:.*/)?(?:wal/.*|.*\.wal|[0-9a-f]{16}-[0-9a-f]{16}\.snap)"),
-    )
 )
 
 
@@ -90,13 +68,14 @@ _SKIP_REASONS = {
 }
 
 
-def describe_auxiliary_name(name: str) -> str:
-    """Return the category of an auxiliary file, such as "lock files", or an empty string for any other name."""
-    stem = _LAYER_AND_NUMBER_SUFFIXES.sub("", name)  # backup.log.2.gz is a log
-    for description, pattern in _AUXILIARY_NAMES:
-        if pattern.fullmatch(name) or pattern.fullmatch(stem):
-            return description
-    return ""
+def has_unrelated_extension(name: str) -> bool:
+    """Return whether a name ends like `etcd.db.sha256` or `backup.log.2.gz`."""
+    stem = _stem(name)
+    return _UNRELATED_EXTENSION.search(stem) is not None and not _DATABASE_STEM.fullmatch(stem)
+
+
+def _stem(name: str) -> str:
+    return _LAYER_AND_NUMBER_SUFFIXES.sub("", normalize_file_name(name.rpartition("/")[2]))
 
 
 def is_named_as_backup(name: str) -> bool:
@@ -104,10 +83,11 @@ def is_named_as_backup(name: str) -> bool:
 
 
 def match_name(name: str) -> NameMatch:
-    if describe_auxiliary_name(name):
+    parsed = parse_backup_name(name)
+    stem = _stem(name)
+    if parsed.unusable_reason and not stem.startswith("Full-"):  # a WAL file, a delta, OpenShift's static pods
         return NameMatch.AUXILIARY
-    stem = _LAYER_AND_NUMBER_SUFFIXES.sub("", normalize_file_name(name.rpartition("/")[2]))
-    if _DATABASE_STEM.fullmatch(stem) or parse_backup_name(name).platform != "etcd":
+    if _DATABASE_STEM.fullmatch(stem) or parsed.platform != "etcd":
         return NameMatch.DATABASE_NAME
     if _AUXILIARY_KEYWORD.search(stem):
         return NameMatch.AUXILIARY
@@ -116,8 +96,8 @@ def match_name(name: str) -> NameMatch:
     return NameMatch.NEUTRAL
 
 
-def skip_reason(name: str, content: BackupContent) -> str:
-    return describe_auxiliary_name(name) or _SKIP_REASONS.get(content, "other files without an etcd database")
+def skip_reason(content: BackupContent) -> str:
+    return _SKIP_REASONS.get(content, "other files without an etcd database")
 
 
 class BackupClassifier:

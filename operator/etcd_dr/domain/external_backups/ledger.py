@@ -100,7 +100,7 @@ class BadFile(StoredRecord):
 
     @property
     def skip_reason(self) -> str:
-        return skip_reason(self.name, BackupContent(self.content))
+        return skip_reason(BackupContent(self.content))
 
     @property
     def token(self) -> str:

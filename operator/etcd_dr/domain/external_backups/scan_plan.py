@@ -16,7 +16,7 @@ from etcd_dr.domain.backup_names import (
     parse_backup_name,
     series_key,
 )
-from etcd_dr.domain.external_backups.classification import BackupClassifier, describe_auxiliary_name, is_named_as_backup
+from etcd_dr.domain.external_backups.classification import BackupClassifier, has_unrelated_extension, is_named_as_backup
 from etcd_dr.domain.external_backups.file_kind import BackupContent
 from etcd_dr.domain.external_backups.ledger import BadFile, file_token
 from etcd_dr.domain.snapshots.manifest import ExternalBackupLocation
@@ -26,6 +26,7 @@ _MAX_BAD_FILES = 1000
 _EXTRA_SKIPPED_FILES = 100
 """The maximum number of files that a scan inspects in each name group in addition to the newest backups."""
 NATIVE_SNAPSHOTS = "snapshots created by etcd-dr"
+_OTHER_TYPES = "logs and other files with the extension of another file type"
 _SNAPSHOT_ID = r"\d{8}T\d{6}Z-[0-9a-f]{12}"
 _NATIVE_DATABASE = re.compile(rf"(?:.*/)?{_SNAPSHOT_ID}/data", re.ASCII)
 _NATIVE_FILE = re.compile(
@@ -37,6 +38,10 @@ _NATIVE_FILE = re.compile(
 def is_native_file(name: str) -> bool:
     """Return whether a file belongs to a store of etcd-dr."""
     return _NATIVE_FILE.fullmatch(name) is not None
+
+
+def is_native_database(name: str) -> bool:
+    return _NATIVE_DATABASE.fullmatch(name) is not None
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -108,7 +113,7 @@ class NameGroup(Enum):
 
     @classmethod
     def of(cls, name: str) -> NameGroup:
-        if describe_auxiliary_name(name):
+        if has_unrelated_extension(name) or parse_backup_name(name).unusable_reason:
             return cls.AUXILIARY
         return cls.BACKUP if is_named_as_backup(name) else cls.NEUTRAL
 
@@ -138,13 +143,13 @@ class BackupScanPlan:
         if not self.reserve.get(group):
             return self
         replacement, *rest = self.reserve[group]
-        description = describe_auxiliary_name(replacement.name)
+        is_auxiliary = group is NameGroup.AUXILIARY
         return replace(
             self,
             to_read=tuple(sorted((*self.to_read, replacement), key=_age_order, reverse=True)),
             reserve={**self.reserve, group: tuple(rest)},
-            skipped_counts=Counter(self.skipped_counts) - Counter([description]),
-            beyond_limit=self.beyond_limit if description else self.beyond_limit - 1,
+            skipped_counts=Counter(self.skipped_counts) - Counter({_OTHER_TYPES: is_auxiliary}),
+            beyond_limit=self.beyond_limit if is_auxiliary else self.beyond_limit - 1,
         )
 
 
@@ -179,7 +184,7 @@ def plan_backup_scan(
             groups[NameGroup.of(file.name)].append(file)
     skipped_counts = Counter({NATIVE_SNAPSHOTS: len(native_files)})
     if include_native and not groups[NameGroup.BACKUP] and not groups[NameGroup.NEUTRAL]:
-        groups[NameGroup.NEUTRAL] = [file for file in native_files if _NATIVE_DATABASE.fullmatch(file.name)]
+        groups[NameGroup.NEUTRAL] = [file for file in native_files if is_native_database(file.name)]
         skipped_counts[NATIVE_SNAPSHOTS] -= len(groups[NameGroup.NEUTRAL])
 
     to_read: list[ListedBackupFile] = []
@@ -194,7 +199,7 @@ def plan_backup_scan(
         to_read += [file for file in selected if now is None or file.is_settled(now)]
         reserve[group] = tuple(file for file in older[:replacements] if now is None or file.is_settled(now))
         if group is NameGroup.AUXILIARY:  # an active log is not a backup in progress
-            skipped_counts.update(describe_auxiliary_name(file.name) for file in (*changing, *older))
+            skipped_counts[_OTHER_TYPES] += len(changing) + len(older)
         else:
             unsettled += changing
             beyond_limit += len(older)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -25,11 +26,12 @@ from etcd_dr.workflows.external_backups.data_directory import (
     verify_backup,
 )
 from etcd_dr.workflows.external_backups.keys import describe_unused_keys
-from etcd_dr.workflows.external_backups.locations import BackupLocation
-from etcd_dr.workflows.external_backups.resolve import ResolvedBackup, open_resolved
+from etcd_dr.workflows.external_backups.locations import BackupPlace
+from etcd_dr.workflows.external_backups.resolve import ResolvedBackup, resolve_backup
+from etcd_dr.workflows.external_backups.survey import SearchOptions
 from etcd_dr.workflows.external_backups.unwrap import UnwrappedFile
 from etcd_dr.workflows.snapshots.fetch import FetchedDatabase, write_snapshot_file
-from etcd_dr.workflows.wal_replay.local_files import copy_database, find_local_member
+from etcd_dr.workflows.wal_replay.local_files import copy_database
 from etcd_dr.workflows.wal_replay.member_state import StoredBase
 
 
@@ -40,12 +42,12 @@ class ConversionDependencies(BackupDependencies, Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ConversionRequest:
-    """`wal_dir` is etcd's --wal-dir, for a data directory that does not contain its WAL.
+    """`wal_dir` is etcd's --wal-dir.
 
     `bases` are the stored snapshots that the WAL may continue.
     """
 
-    source: Path | BackupLocation
+    source: Path | BackupPlace
     destination: Path
     overwrite: bool = False
     bumps_revision: bool = False
@@ -71,17 +73,16 @@ def convert_backup(
     request: ConversionRequest, *, files: FileSink, dependencies: ConversionDependencies
 ) -> ConvertedBackup:
     """Write the newest data of the source, followed by its checksum. A failure leaves no file."""
-    if isinstance(request.source, Path):
-        _reject_source_as_destination(request, request.source)
-    open_source = partial(open_backup, bases=request.bases, wal_dir=request.wal_dir, dependencies=dependencies)
+    _reject_source_as_destination(request.destination, request.source)
+    open_data = partial(open_backup, bases=request.bases, dependencies=dependencies)
     context = dependencies.context
     with (
         atomic_file(files, request.destination, overwrite=request.overwrite) as part,
-        open_resolved(request.source, open_source, wal_dir=request.wal_dir, dependencies=dependencies) as opened,
+        resolve_backup(request.source, SearchOptions(dependencies, open_data, request.wal_dir)) as found,
+        open_data((resolved := found.accept(skip_damaged=True)).source) as backup,
     ):
-        backup, resolved = opened
         name = resolved.source.name
-        _reject_source_as_destination(request, resolved.source.path)
+        _reject_source_as_destination(request.destination, Path(name))
         reject_avoidable_loss(backup.replay, name)
         plain = backup.plain
         status = verify_backup(backup, name, context)
@@ -92,21 +93,22 @@ def convert_backup(
             size_bytes = plain.size_bytes - (TRAILER_BYTES if plain.kind.format is FileFormat.SNAPSHOT else 0)
             written_bytes, digest = write_snapshot_file(plain.path, part, size_bytes=size_bytes, context=context)
             file = FetchedDatabase(request.destination, written_bytes, digest, status.current_revision)
-        raise_if_changed(backup.local, name)
-        warnings = (*resolved.warnings, *describe_unused_keys(request.source, backup, resolved.source))
+        raise_if_changed(resolved.source)
+        warnings = (*resolved.warnings, *describe_unused_keys(request.source, resolved.source, dependencies))
     return ConvertedBackup(
         file, status, _restore_tool_version(version, dependencies), backup.replay, replace(resolved, warnings=warnings)
     )
 
 
-def _reject_source_as_destination(request: ConversionRequest, source: Path) -> None:
-    member = find_local_member(source, wal_dir=request.wal_dir)
-    destination = request.destination.resolve()
-    directories = {path.parent.resolve() for path in member.files} if member is not None else set()
-    if destination == source.resolve() or destination.parent in directories:
+def _reject_source_as_destination(destination: Path, source: Path | BackupPlace) -> None:
+    """The path of `source` can continue inside an archive."""
+    target = destination.resolve()
+    is_source = isinstance(source, Path) and target in (source.resolve(), *source.resolve().parents)
+    is_in_snap = target.parent.name == "snap" and os.path.lexists(target.with_name("db"))
+    if (is_source and target.is_file()) or is_in_snap or any(target.parent.glob("*-*.wal")):
         raise UsageError(
             "the destination would replace or modify the original files",
-            subject=str(request.destination),
+            subject=str(destination),
             next_step="Specify a new file outside the member's directories.",
         )
 

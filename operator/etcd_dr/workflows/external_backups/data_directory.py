@@ -1,4 +1,4 @@
-"""Opens a backup that may be a member's data directory or its archive, and applies the WAL to the database.
+"""Opens a backup that may be a member's data directory, and applies the WAL to the database.
 
 The member's files are only read. If they change meanwhile, the result is discarded: a running etcd reuses the pages of
 its database, so a copy can mix two transactions and still look intact.
@@ -10,11 +10,9 @@ import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import Protocol
 
 from etcd_dr import boltdb
-from etcd_dr.domain.backup_names import parse_backup_name
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.external_backups.file_kind import FileFormat, FileKind
 from etcd_dr.domain.text import format_count
@@ -22,16 +20,8 @@ from etcd_dr.domain.wal_replay.result import WalReplay
 from etcd_dr.errors import FileUnreadable, SnapshotDamaged, ToolFailed
 from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
 from etcd_dr.ports.context import Context
-from etcd_dr.workflows.external_backups.archives import UnwrappedMember
-from etcd_dr.workflows.external_backups.locations import BackupSource
-from etcd_dr.workflows.external_backups.unwrap import (
-    MAX_PLAIN_BYTES,
-    UnwrapDependencies,
-    UnwrappedFile,
-    choose_name_facts,
-    unwrap_file,
-)
-from etcd_dr.workflows.wal_replay.local_files import LocalMember, find_local_member, with_local_wal
+from etcd_dr.workflows.external_backups.sources import BackupSource
+from etcd_dr.workflows.external_backups.unwrap import UnwrapDependencies, UnwrappedFile, describe_database
 from etcd_dr.workflows.wal_replay.member_state import OtherEvidence, StoredBase
 from etcd_dr.workflows.wal_replay.newest_database import NewestDatabaseDependencies, open_newest_database
 
@@ -49,61 +39,46 @@ class OpenBackup:
     plain: UnwrappedFile
     replay: WalReplay | None = None
     is_rebuilt: bool = False
-    local: LocalMember | None = None
 
 
 @contextmanager
 def open_backup(
-    source: BackupSource,
-    *,
-    dependencies: BackupDependencies,
-    bases: Sequence[StoredBase] = (),
-    wal_dir: Path | None = None,
-    limit_bytes: int = MAX_PLAIN_BYTES,
+    source: BackupSource, *, dependencies: BackupDependencies, bases: Sequence[StoredBase] = ()
 ) -> Iterator[OpenBackup]:
-    """Yield the newest data of a snapshot file, a data directory or an archive.
+    """Yield the newest data of a database file or a member.
 
-    `bases` are the snapshots that the WAL may continue. `wal_dir` is etcd's --wal-dir. Raises SnapshotDamaged if a
-    member's files have no complete state, and otherwise the errors of `unwrap_file`.
+    `bases` are the snapshots that the WAL may continue. Raises SnapshotDamaged if a member's files have no complete
+    state, and UnsupportedFormat if a file is not a database.
     """
-    path = source.path
-    name = source.name
+    plain = describe_database(source)
+    if (member := source.member) is None:
+        yield OpenBackup(plain)
+        return
+    database = plain.path if member.has_database else None
+    evidence = OtherEvidence(snapshots=bases)
     with ExitStack() as stack:
-        local = find_local_member(path, wal_dir=wal_dir)
-        if local is not None:
-            plain = _describe_directory(path, local)
-        else:
-            plain = stack.enter_context(
-                unwrap_file(
-                    path,
-                    name=name,
-                    dependencies=dependencies,
-                    limit_bytes=limit_bytes,
-                    with_member=True,
-                    entry=source.entry,
-                )
-            )
-        if (member := plain.member) is None:
-            yield OpenBackup(plain)
-            return
-        database = plain.path if member.has_database else None
-        evidence = OtherEvidence(snapshots=bases)
         try:
             newest = stack.enter_context(
-                open_newest_database(database, with_local_wal(member.log, wal_dir), evidence, dependencies=dependencies)
+                open_newest_database(database, member.log, evidence, dependencies=dependencies)
             )
         except FileUnreadable:
-            raise_if_changed(local, name)
+            raise_if_changed(source)
             raise
-        raise_if_changed(local, name)
+        raise_if_changed(source)
         if newest.path is None:
-            raise _no_complete_state(newest.replay, name)
+            raise _no_complete_state(newest.replay, source.name)
         if newest.is_rebuilt:
             size_bytes = newest.path.stat().st_size
             plain = replace(
                 plain, path=newest.path, size_bytes=size_bytes, kind=_DATABASE, changed_at=member.changed_at
             )
-        yield OpenBackup(plain, newest.replay, newest.is_rebuilt, local)
+        yield OpenBackup(plain, newest.replay, newest.is_rebuilt)
+
+
+@contextmanager
+def open_without_wal(source: BackupSource) -> Iterator[OpenBackup]:
+    """Yield the database as it is, for a command that never starts etcd."""
+    yield OpenBackup(describe_database(source))
 
 
 def verify_backup(backup: OpenBackup, name: str, context: Context, *, live_keys: bool = False) -> DatabaseStatus:
@@ -142,28 +117,13 @@ def reject_avoidable_loss(replay: WalReplay | None, name: str) -> None:
         )
 
 
-def _describe_directory(path: Path, local: LocalMember) -> UnwrappedFile:
-    database = local.database
-    facts = parse_backup_name(str(path.absolute()))
-    if database is not None:
-        facts = choose_name_facts(facts, parse_backup_name(str(database.absolute())))
-    return UnwrappedFile(
-        path=database or path,
-        changed_at=local.modified_at(only_database=database is not None),
-        size_bytes=database.stat().st_size if database is not None else 0,
-        kind=_DATABASE,
-        layers=(),
-        name=facts,
-        member=UnwrappedMember(local.log, database is not None, local.modified_at()),
-    )
-
-
-def raise_if_changed(local: LocalMember | None, name: str) -> None:
+def raise_if_changed(source: BackupSource) -> None:
+    local = source.member.local if source.member is not None else None
     if local is None or not local.has_changed():
         return
     raise SnapshotDamaged(
         "the member's files changed while they were being read, so etcd is probably running",
-        subject=name,
+        subject=source.name,
         next_step=hint(
             "Stop etcd, and run the command again. If etcd responds, you can take a snapshot instead:",
             ShellCommand("etcd-dr snapshot save FILE"),

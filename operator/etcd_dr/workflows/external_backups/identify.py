@@ -12,14 +12,18 @@ import tarfile
 import zipfile
 import zlib
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
 from typing import IO
 
 from etcd_dr.domain.database import MEMBER_DATABASE_PATH
+from etcd_dr.domain.external_backups.candidates import DatabaseHeader
 from etcd_dr.domain.external_backups.classification import NameMatch, match_name
 from etcd_dr.domain.external_backups.file_kind import HEAD_BYTES, BackupContent, FileFormat, FileKind, detect_file_kind
 from etcd_dr.domain.snapshots.manifest import StageFacts
+from etcd_dr.domain.snapshots.stream import META_MAGIC
 from etcd_dr.errors import DecryptionFailed, IdentityMissing, SnapshotDamaged, UnsupportedFormat
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
@@ -31,6 +35,8 @@ _SMALL_SLICE_BYTES = 256
 _ARCHIVE_ERRORS = (tarfile.TarError, zipfile.BadZipFile, zlib.error, EOFError)
 _ZIP_ENTRY_SIGNATURE = b"PK\x03\x04"
 _ZIP_ENTRY_HEADER = struct.Struct("<8xH16xHH")  # method, name length, extra length (APPNOTE.TXT, 4.3.7)
+_META_START = struct.pack("<II", META_MAGIC, 2)
+_META_COUNTERS = struct.Struct("<40xQQ")  # pgid and txid (bbolt, internal/common/meta.go)
 
 
 def read_head(chunks: Iterator[bytes]) -> bytes:
@@ -40,18 +46,71 @@ def read_head(chunks: Iterator[bytes]) -> bytes:
     return bytes(head)
 
 
+@dataclass(frozen=True, slots=True)
+class FileHead:
+    """The facts in the first bytes of a file.
+
+    `kind` is the format inside any compression or encryption, or None if the complete file is needed. `header` is that
+    of the first database, which may be in an archive.
+    """
+
+    kind: FileKind | None
+    header: DatabaseHeader | None = None
+    is_encoded: bool = False
+
+
+def inspect_head(head: bytes, *, name: str, dependencies: UnwrapDependencies) -> FileHead:
+    """Raises IdentityMissing or DecryptionFailed if the file is encrypted to another key."""
+    for depth in range(MAX_LAYERS):
+        kind = _recognize(head)
+        if depth and len(head) < HEAD_BYTES // 2 and not kind.is_database:
+            break
+        if not kind.is_layer:
+            return FileHead(kind, _find_header(head) if kind.is_database else None, is_encoded=depth > 0)
+        if kind.format is FileFormat.AGE:
+            head = _decrypt_head(head, name, dependencies.decoder)
+        elif kind.format in _COMPRESSED:
+            head = read_head(_DecodedChunks(_decompress([head], kind, dependencies.decoder), dependencies.context))
+        else:
+            is_zip = kind.format is FileFormat.ZIP
+            return FileHead(None, _find_header(_first_zip_entry(head, dependencies) if is_zip else head))
+    return FileHead(None)
+
+
 def identify_head(head: bytes, *, dependencies: UnwrapDependencies) -> BackupContent | None:
     """Identify a file's content type from its first bytes. Return None if the complete file is needed."""
-    for _ in range(MAX_LAYERS):
-        kind = _recognize(head)
-        if not kind.is_layer:
-            return kind.content
-        if kind.format not in _COMPRESSED:
-            return None
-        head = read_head(_DecodedChunks(_decompress([head], kind, dependencies.decoder), dependencies.context))
-        if len(head) < HEAD_BYTES // 2:
-            return None
-    return None
+    try:
+        kind = inspect_head(head, name="", dependencies=dependencies).kind
+    except (IdentityMissing, DecryptionFailed):
+        return None
+    return kind.content if kind is not None else None
+
+
+def _decrypt_head(head: bytes, name: str, decoder: Decoder) -> bytes:
+    decrypted = bytearray()
+    stages = (StageFacts(name=FileFormat.AGE.value),)
+    with suppress(SnapshotDamaged, UnsupportedFormat):  # The input is truncated. age authenticates each chunk.
+        decoder.decode(iter([head]), decrypted.extend, stages=stages, subject=name, limit_bytes=MAX_PLAIN_BYTES)
+    return bytes(decrypted)
+
+
+def _first_zip_entry(head: bytes, dependencies: UnwrapDependencies) -> bytes:
+    if len(head) < _ZIP_ENTRY_HEADER.size:
+        return b""
+    method, name_bytes, extra_bytes = _ZIP_ENTRY_HEADER.unpack_from(head)
+    data = head[_ZIP_ENTRY_HEADER.size + name_bytes + extra_bytes :]
+    if method != zipfile.ZIP_DEFLATED:
+        return data
+    chunks = dependencies.decoder.decompress(_small_slices_first([data]), stage=StageFacts(name="deflate"), subject="")
+    return read_head(_DecodedChunks(chunks, dependencies.context))
+
+
+def _find_header(head: bytes) -> DatabaseHeader | None:
+    offset = head.find(_META_START)
+    if offset < 0 or len(head) < offset + _META_COUNTERS.size:
+        return None
+    pages, transaction = _META_COUNTERS.unpack_from(head, offset)
+    return DatabaseHeader(transaction, pages)
 
 
 def identify_file(path: Path, *, dependencies: UnwrapDependencies) -> BackupContent:

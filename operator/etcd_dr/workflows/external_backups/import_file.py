@@ -18,7 +18,7 @@ import hashlib
 import re
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -57,8 +57,9 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.external_backups.data_directory import BackupDependencies, OpenBackup, open_backup
 from etcd_dr.workflows.external_backups.data_time import last_renewal_in, newest_time_in
 from etcd_dr.workflows.external_backups.keys import describe_unused_keys
-from etcd_dr.workflows.external_backups.locations import BackupSource, download_object
-from etcd_dr.workflows.external_backups.resolve import ResolvedBackup, open_resolved
+from etcd_dr.workflows.external_backups.locations import BackupPlace, locate_key
+from etcd_dr.workflows.external_backups.resolve import ResolvedBackup, resolve_backup
+from etcd_dr.workflows.external_backups.survey import SearchOptions
 from etcd_dr.workflows.external_backups.unwrap import (
     MAX_PLAIN_BYTES,
     UnwrapDependencies,
@@ -124,7 +125,7 @@ class ImportRequest:
     utc_offset: timedelta = timedelta()
     """The UTC offset to assume if the time in the file name has no time zone."""
     wal_dir: Path | None = None
-    """etcd's --wal-dir, for a data directory that does not contain its WAL."""
+    """etcd's --wal-dir."""
     is_rebuilt: bool = False
     """Whether the file was built from a member's database and WAL. Its bytes then differ each time."""
 
@@ -163,7 +164,7 @@ def import_file(
             changed_at=backup.plain.changed_at,
             dependencies=dependencies,
         )
-        unused_keys = describe_unused_keys(path, backup, resolved.source)
+        unused_keys = list(describe_unused_keys(path, resolved.source, dependencies))
     return replace(outcome, warnings=(*resolved.messages, *outcome.warnings, *unused_keys))
 
 
@@ -173,8 +174,10 @@ def import_object(
     check_taken_at(request.taken_at, now=dependencies.context.clock.now())
     stored = dependencies.archive.store.head(key)
     with (
-        download_object(dependencies.archive.store, stored.key, dependencies, size_bytes=stored.size_bytes) as path,
-        _open(BackupSource(path, dependencies.archive.store.url(key)), request, catalog, dependencies) as opened,
+        ExitStack() as cleanup,
+        _open(
+            locate_key(dependencies.archive.store, key, cleanup, dependencies), request, catalog, dependencies
+        ) as opened,
     ):
         backup, resolved = opened
         name = key.rsplit("/", 1)[-1]
@@ -191,17 +194,16 @@ def import_object(
     return replace(outcome, warnings=(*resolved.messages, *outcome.warnings))
 
 
+@contextmanager
 def _open(
-    place: Path | BackupSource, request: ImportRequest, catalog: Catalog, dependencies: BackupImportDependencies
-) -> AbstractContextManager[tuple[OpenBackup, ResolvedBackup]]:
-    open_source = partial(
-        open_backup,
-        bases=stored_bases(catalog.trusted, dependencies.archive, decoder=lambda: dependencies.decoder),
-        wal_dir=request.wal_dir,
-        limit_bytes=request.limit_bytes,
-        dependencies=dependencies,
-    )
-    return open_resolved(place, open_source, wal_dir=request.wal_dir, dependencies=dependencies)
+    place: Path | BackupPlace, request: ImportRequest, catalog: Catalog, dependencies: BackupImportDependencies
+) -> Iterator[tuple[OpenBackup, ResolvedBackup]]:
+    """An import does not skip a newer backup, because a later restore would not know of it."""
+    bases = stored_bases(catalog.trusted, dependencies.archive, decoder=lambda: dependencies.decoder)
+    open_data = partial(open_backup, bases=bases, dependencies=dependencies)
+    options = SearchOptions(dependencies, open_data, request.wal_dir, request.limit_bytes)
+    with resolve_backup(place, options) as resolved, open_data(resolved.accept(skip_damaged=False).source) as backup:
+        yield backup, resolved
 
 
 def _import(

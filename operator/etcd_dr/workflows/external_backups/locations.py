@@ -1,4 +1,4 @@
-"""The places that can hold several backups: a directory, an archive and a prefix in a bucket. All are only read."""
+"""Lists and reads a directory or a prefix in a bucket, and finds the location to which a path or a key refers."""
 
 from __future__ import annotations
 
@@ -6,205 +6,263 @@ import os
 import posixpath
 import shlex
 import stat
-from collections.abc import Iterable, Iterator, Sequence
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import UTC, datetime
-from functools import cached_property
-from itertools import islice
-from pathlib import Path
-from typing import Protocol, TypeVar
+from functools import cached_property, partial
+from itertools import chain, islice
+from pathlib import Path, PurePosixPath
 
-from etcd_dr.domain.external_backups.file_kind import HEAD_BYTES
+from etcd_dr.domain.external_backups.file_kind import HEAD_BYTES, BackupContent
 from etcd_dr.domain.external_backups.scan_plan import ListedBackupFile
-from etcd_dr.errors import FileUnreadable, ObjectMissing
+from etcd_dr.errors import FileUnreadable, ObjectMissing, StoreError, StoreUnreachable
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.object_store import ReadableStore
-from etcd_dr.workflows.external_backups.identify import read_head
+from etcd_dr.workflows.external_backups.sources import (
+    MAX_FILES,
+    BackupLocation,
+    BackupSource,
+    Listing,
+    ListingGap,
+    Wrapping,
+    too_many_files,
+)
 from etcd_dr.workflows.external_backups.unwrap import UnwrapDependencies
 
-_Entry = TypeVar("_Entry")
-
-_MAX_FILES = 100_000
+_MEMBER_FOLDERS = ("snap", "wal")
 
 
 @dataclass(frozen=True, slots=True)
-class BackupSource:
-    """One backup on this machine.
+class BackupPlace:
+    """The file or the location that the user specified as `name`.
 
-    `name` is the path or URL with which the user can select it. `entry` selects a part of an archive.
+    `entry` is the rest of a path that continues inside an archive, as in `backup.tar.gz/etcd/snapshot.db`.
+    `to_argument` turns a URL into an argument for a command, by adding the settings of its bucket.
     """
 
-    path: Path
     name: str
+    content: BackupSource | BackupLocation
     entry: str = ""
-
-    @classmethod
-    def at(cls, path: Path) -> BackupSource:
-        """The path can continue inside an archive, as in `backup.tar.gz/etcd/snapshot.db`."""
-        archive = next(filter(os.path.isfile, path.parents), None)
-        if archive is None:
-            return cls(path, str(path))
-        return cls(archive, str(path), entry=str(path.relative_to(archive)))
+    to_argument: Callable[[str], str] = str
 
 
-class BackupLocation(Protocol):
-    @property
-    def name(self) -> str: ...
-
-    @property
-    def files(self) -> Sequence[ListedBackupFile]:
-        """The files, with names that are relative to the location."""
-
-    def name_of(self, name: str) -> str:
-        """Return the path or URL with which the user can select a file."""
-
-    def read_head(self, name: str) -> bytes | None:
-        """Return the first bytes of a file, or None if that costs as much as `source`."""
-
-    def source(self, name: str) -> BackupSource: ...
+def locate_file(path: Path) -> BackupPlace:
+    archive = next(filter(os.path.isfile, path.parents), None)
+    if archive is None:
+        return BackupPlace(str(path), BackupSource(path, str(path)))
+    return BackupPlace(str(path), BackupSource(archive, str(archive)), entry=str(path.relative_to(archive)))
 
 
-def _limited(entries: Iterable[_Entry], limit: int, location: str) -> list[_Entry]:
-    listed = list(islice(entries, limit + 1))
-    if len(listed) > limit:
-        raise FileUnreadable(
-            f"the location contains more than {limit} files",
-            subject=location,
-            next_step="Specify the backup file, or the subdirectory that contains the backups.",
-        )
-    return listed
+def locate_path(path: Path, *, has_wal_dir: bool = False) -> BackupPlace:
+    """A member's `snap`, its `wal`, and a `snap/db` that has a WAL all stand for the member."""
+    is_directory = os.path.isdir(path)  # noqa: PTH112 - Opening the file reports an error.
+    folder = Path(os.path.realpath(path if is_directory else path.parent))
+    member = folder.parent
+    if is_directory:
+        is_part = folder.name in _MEMBER_FOLDERS and os.path.isdir(member / "snap")  # noqa: PTH112
+        is_part = is_part and (os.path.isfile(member / "snap/db") or any(member.glob("wal/*.wal")))  # noqa: PTH113
+    else:
+        is_database = (folder.name, path.name) == ("snap", "db") and os.path.isfile(path)  # noqa: PTH113
+        is_part = is_database and (has_wal_dir or any(member.glob("wal/*.wal")))
+    if is_part:
+        return BackupPlace(str(path), BackupDirectory(member, folders=_MEMBER_FOLDERS))
+    return BackupPlace(str(path), BackupDirectory(path)) if is_directory else locate_file(path)
+
+
+def locate_key(store: ReadableStore, key: str, cleanup: ExitStack, dependencies: UnwrapDependencies) -> BackupPlace:
+    """Interpret a key as `locate_path` does a path. A downloaded file is deleted when `cleanup` is closed."""
+    name = store.url(key)
+    member, separator, part = f"/{key}".removesuffix("/db").rpartition("/")
+    if separator and part in _MEMBER_FOLDERS:
+        bucket = BackupBucket(store, member[1:], dependencies, folders=_MEMBER_FOLDERS)
+        names = [file.name for file in bucket.listing.files]
+        if "snap/db" in names and any(name.endswith(".wal") for name in names):
+            return BackupPlace(name, bucket)
+    bucket = BackupBucket(store, key, dependencies)
+    if bucket.listing.files or not key:
+        return BackupPlace(name, bucket)
+    for object_key in (key, *map(str, PurePosixPath(key).parents[:-1])):
+        # Without permission to list a parent, S3 denies access to an object that does not exist.
+        with suppress(ObjectMissing if object_key == key else StoreError):
+            stored = store.head(object_key)
+            path = cleanup.enter_context(download_object(store, object_key, dependencies, size_bytes=stored.size_bytes))
+            source = BackupSource(path, store.url(object_key), Wrapping(changed_at=stored.modified_at))
+            return BackupPlace(name, source, entry=key.removeprefix(object_key).strip("/"))
+    return BackupPlace(name, bucket)
 
 
 class BackupDirectory:
-    """A local directory. Hidden files are ignored, because they are usually unfinished copies."""
+    """A local directory, or only some of its `folders`. Symbolic links are followed."""
 
-    def __init__(self, path: Path, *, max_files: int = _MAX_FILES) -> None:
+    is_remote = False
+
+    def __init__(self, path: Path, *, folders: Sequence[str] = ("",), max_files: int = MAX_FILES) -> None:
         self.path = path
-        self._max_files = max_files
         self.name = str(path)
-        self.unreadable: list[str] = []
-        """The paths that `files` could not list."""
+        self._folders = folders
+        self._max_files = max_files
 
     @cached_property
-    def files(self) -> list[ListedBackupFile]:
-        return _limited(self._walk(), self._max_files, self.name)
+    def listing(self) -> Listing:
+        files = []
+        gaps = []
+        for count, entry in enumerate(self._walk()):
+            if count == self._max_files:
+                raise too_many_files(self.name, self._max_files)
+            if isinstance(entry, ListingGap):
+                gaps.append(entry)
+            elif entry is not None:
+                files.append(entry)
+        return Listing(files, gaps)
 
-    def _walk(self) -> Iterator[ListedBackupFile]:
-        for folder, folders, names in os.walk(self.path, onerror=self._note_unreadable):
-            folders[:] = (name for name in folders if not name.startswith(".") and name != "lost+found")
-            for path in (Path(folder, name) for name in names if not name.startswith(".")):
-                try:
-                    status = path.stat()
-                except FileNotFoundError:  # A broken link, or a file that was just deleted.
-                    continue
-                except OSError as error:
-                    self._note_unreadable(error)
-                    continue
-                if stat.S_ISREG(status.st_mode):
-                    modified_at = datetime.fromtimestamp(status.st_mtime, UTC)
-                    yield ListedBackupFile(str(path.relative_to(self.path)), status.st_size, modified_at)
+    def _walk(self) -> Iterator[ListedBackupFile | ListingGap | None]:
+        """Visit each directory once, and the links last. Yield None for an entry that is not a regular file."""
+        real_path = Path(os.path.realpath(self.path))
+        visited = set(real_path.parents)  # A link to a parent is a loop.
+        pending = deque(folder for folder in self._folders if not folder or os.path.lexists(self.path / folder))
+        while pending:
+            folder = pending.popleft()
+            if (real_path := Path(os.path.realpath(self.path / folder))) in visited:
+                continue
+            visited.add(real_path)
+            try:
+                with os.scandir(self.path / folder) as entries:
+                    for entry in entries:
+                        yield self._visit(posixpath.join(folder, entry.name), entry, pending)
+            except OSError as error:
+                if not folder:
+                    raise _read_error(self.path, error) from error
+                if posixpath.basename(folder) != "lost+found":  # mkfs creates it for root only.
+                    yield ListingGap(folder, _read_error(self.path / folder, error))
 
-    def _note_unreadable(self, error: OSError) -> None:
-        if Path(error.filename) == self.path:
-            raise FileUnreadable(
-                f"cannot read the directory: {(error.strerror or str(error)).lower()}",
-                subject=self.name,
-                next_step=hint("Check its permissions:", ShellCommand(f"ls -ld {shlex.quote(self.name)}")),
-            ) from error
-        self.unreadable.append(str(error.filename))
+    def _visit(self, name: str, entry: os.DirEntry[str], pending: deque[str]) -> ListedBackupFile | ListingGap | None:
+        try:
+            status = entry.stat()
+        except OSError as error:
+            if entry.is_symlink():
+                return broken_link(name, self.name_of(name), os.readlink(entry.path))  # noqa: PTH115
+            was_deleted = isinstance(error, FileNotFoundError)
+            return None if was_deleted else ListingGap(name, _read_error(self.path / name, error))
+        if stat.S_ISREG(status.st_mode):
+            return ListedBackupFile(name, status.st_size, datetime.fromtimestamp(status.st_mtime, UTC))
+        if stat.S_ISDIR(status.st_mode):
+            (pending.append if entry.is_symlink() else pending.appendleft)(name)
+        return None
 
     def name_of(self, name: str) -> str:
         return str(self.path / name)
 
-    def read_head(self, name: str) -> bytes | None:
-        with suppress(OSError), (self.path / name).open("rb") as file:  # Opening the source reports the error.
-            return file.read(HEAD_BYTES)
-        return None
+    @contextmanager
+    def read(self, name: str) -> Iterator[Iterator[bytes]]:
+        try:
+            with (self.path / name).open("rb") as file:
+                yield iter(partial(file.read, HEAD_BYTES), b"")
+        except OSError as error:
+            raise _read_error(self.path / name, error) from error
 
-    def source(self, name: str) -> BackupSource:
-        return BackupSource(self.path / name, self.name_of(name))
+    @contextmanager
+    def open(self, name: str) -> Iterator[BackupSource]:
+        yield BackupSource(self.path / name, self.name_of(name), location=self, file_name=name)
 
 
-@dataclass(frozen=True, slots=True)
-class BackupArchive:
-    """An archive with several databases. `files` lists only the entries that belong to them."""
+def _read_error(path: Path, error: OSError) -> FileUnreadable:
+    return FileUnreadable(
+        f"cannot read the path: {(error.strerror or str(error)).lower()}",
+        subject=str(path),
+        next_step=hint(
+            "Check the permissions. Backups and data directories are usually readable only by root or the etcd user:",
+            ShellCommand(f"ls -ld {shlex.quote(str(path))}"),
+        ),
+    )
 
-    archive: BackupSource
-    files: Sequence[ListedBackupFile]
 
-    @property
-    def name(self) -> str:
-        return self.archive.name.removesuffix(f"/{self.archive.entry}") if self.archive.entry else self.archive.name
-
-    def name_of(self, name: str) -> str:
-        return posixpath.join(self.name, name) if name else self.name
-
-    def read_head(self, name: str) -> bytes | None:
-        return None
-
-    def source(self, name: str) -> BackupSource:
-        return replace(self.archive, name=self.name_of(name), entry=name or ".")
+def broken_link(name: str, subject: str, target: str) -> ListingGap:
+    error = FileUnreadable(
+        f"the target of the link is missing or cannot be read: {target}",
+        subject=subject,
+        next_step="If the target is on another disk, mount that disk, and specify the target.",
+    )
+    return ListingGap(name, error, is_link=True)
 
 
 class BackupBucket:
-    """A prefix or a single object in a bucket. A downloaded file is deleted when `cleanup` is closed."""
+    """A prefix in a bucket, or only some of its `folders`."""
+
+    is_remote = True
 
     def __init__(
         self,
         store: ReadableStore,
         key: str,
-        cleanup: ExitStack,
         dependencies: UnwrapDependencies,
         *,
-        max_files: int = _MAX_FILES,
+        folders: Sequence[str] = ("",),
+        max_files: int = MAX_FILES,
     ) -> None:
-        self._max_files = max_files
         self.name = store.url(key)
         self._store = store
-        self._key = key
-        self._cleanup = cleanup
+        self._prefix = f"{key}/" if key else ""
         self._dependencies = dependencies
-        self._downloads: dict[str, BackupSource] = {}
+        self._folders = folders
+        self._max_files = max_files
 
     @cached_property
-    def _listing(self) -> tuple[str, list[ListedBackupFile]]:
-        folder = f"{self._key}/" if self._key else ""
-        entries = _limited(self._store.list(folder), self._max_files, self.name)
-        if not entries and self._key:
-            with suppress(ObjectMissing):
-                entries = [self._store.head(self._key)]
-                folder = self._key[: self._key.rfind("/") + 1]
-        files = [ListedBackupFile(e.key.removeprefix(folder), e.size_bytes, e.modified_at) for e in entries]
-        # A copy of a data directory would have to be downloaded as a whole, so only its database is considered.
-        return folder, [file for file in files if not file.name.endswith(("/", ".wal"))]
+    def listing(self) -> Listing:
+        omitted: list[str] = []
+        prefixes = (posixpath.join(self._prefix, folder, "") for folder in self._folders)
+        objects = chain.from_iterable(self._store.list(prefix, on_omitted=omitted.append) for prefix in prefixes)
+        files = [
+            ListedBackupFile(stored.key.removeprefix(self._prefix), stored.size_bytes, stored.modified_at)
+            for stored in islice(objects, self._max_files + 1)
+        ]
+        if len(files) + len(omitted) > self._max_files:
+            raise too_many_files(self.name, self._max_files)
+        # k3s writes `.metadata/NAME` next to each snapshot, and macOS writes `._NAME`.
+        names = {posixpath.basename(file.name) for file in files}
+        hidden = (key for key in omitted if posixpath.basename(key).removeprefix("._") not in names)
+        return Listing(files, [self._hidden_object(key) for key in hidden])
 
-    @property
-    def files(self) -> list[ListedBackupFile]:
-        return self._listing[1]
+    def _hidden_object(self, key: str) -> ListingGap:
+        error = FileUnreadable(
+            "cannot read an object whose key is hidden, too long or unprintable",
+            subject=self._store.url(key),
+            next_step="Download the object with another program, and specify the file.",
+        )
+        return ListingGap(key.removeprefix(self._prefix), error, BackupContent.BINARY)
+
+    @cached_property
+    def _files(self) -> dict[str, ListedBackupFile]:
+        return {file.name: file for file in self.listing.files}
 
     def name_of(self, name: str) -> str:
-        return self._store.url(self._listing[0] + self._file(name).name)
+        return self._store.url(self._prefix + name) if name else self.name
 
-    def _file(self, name: str) -> ListedBackupFile:
-        names = (name, posixpath.join(name, "snap/db"))
-        return next(file for file in self.files if file.name in names)
+    @contextmanager
+    def read(self, name: str) -> Iterator[Iterator[bytes]]:
+        with self._translate_errors(name), self._store.read(self._prefix + name) as chunks:
+            yield chunks
 
-    def read_head(self, name: str) -> bytes | None:
-        with self._store.read(self._listing[0] + self._file(name).name) as chunks:
-            return read_head(chunks)
+    @contextmanager
+    def open(self, name: str) -> Iterator[BackupSource]:
+        file = self._files[name]
+        download = download_object(self._store, self._prefix + name, self._dependencies, size_bytes=file.size_bytes)
+        with ExitStack() as stack:
+            with self._translate_errors(name):
+                path = stack.enter_context(download)
+            wrapping = Wrapping(changed_at=file.modified_at)
+            yield BackupSource(path, self.name_of(name), wrapping, location=self, file_name=name)
 
-    def source(self, name: str) -> BackupSource:
-        if name not in self._downloads:
-            self._downloads[name] = BackupSource(self._download(self._file(name)), self.name_of(name))
-        return self._downloads[name]
-
-    def _download(self, file: ListedBackupFile) -> Path:
-        key = self._listing[0] + file.name
-        download = download_object(self._store, key, self._dependencies, size_bytes=file.size_bytes)
-        path = self._cleanup.enter_context(download)
-        os.utime(path, (file.modified_at.timestamp(),) * 2)
-        return path
+    @contextmanager
+    def _translate_errors(self, name: str) -> Iterator[None]:
+        """An object can be denied or in an archive tier, although the others are readable."""
+        try:
+            yield
+        except StoreUnreachable:
+            raise
+        except StoreError as error:
+            raise FileUnreadable(error.message, subject=self.name_of(name), next_step=error.next_step) from error
 
 
 @contextmanager

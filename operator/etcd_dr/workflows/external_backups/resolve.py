@@ -1,355 +1,322 @@
 """Resolves what the user specified to one backup. Every command that accepts a path uses this module.
 
-- A file is that backup. So is a data directory whose database has keys, even if it also contains other backups.
-- From any other directory, and from an archive with several databases, the newest intact backup is chosen.
-- A damaged backup is skipped with a warning. A newer backup that cannot be examined, such as an encrypted one, is an
-  error. So are backups of several clusters or histories.
+- A file is that backup, and so is a `member` directory.
+- From any other directory, an archive or a prefix in a bucket, the newest intact backup is chosen by its content.
+- Everything that may be newer and cannot be used is returned by name, so that the caller can stop.
+- If the backups are from several clusters or histories, the user must choose.
 """
 
 from __future__ import annotations
 
-import os
+import posixpath
 import shlex
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, nullcontext
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TypeVar
 
 from etcd_dr import boltdb
-from etcd_dr.domain.cluster import format_etcd_id
-from etcd_dr.domain.external_backups.candidates import (
-    BackupCandidate,
-    ExaminedBackup,
-    find_candidates,
-    find_rivals,
-    group_series,
-    newest_backups,
-)
-from etcd_dr.domain.external_backups.classification import BackupClassifier, NameMatch, match_name
-from etcd_dr.domain.external_backups.file_kind import BackupContent
+from etcd_dr.domain.external_backups.candidates import BackupCandidate, ExaminedBackup, newest_backups
+from etcd_dr.domain.external_backups.member_entries import MemberEntries, split_members
 from etcd_dr.domain.external_backups.scan_plan import is_native_file
+from etcd_dr.domain.external_backups.unusable_files import UnusableFile
 from etcd_dr.domain.text import escape_unprintable, format_count, format_size, format_timestamp
 from etcd_dr.domain.unusable_data import UnusableData
-from etcd_dr.errors import (
-    DecryptionFailed,
-    EtcdDrError,
-    FileUnreadable,
-    IdentityMissing,
-    SnapshotAmbiguous,
-    SnapshotDamaged,
-    UnsupportedFormat,
-)
+from etcd_dr.errors import EtcdDrError, FileUnreadable, SnapshotAmbiguous, UnsupportedFormat
 from etcd_dr.hints import hint
-from etcd_dr.workflows.external_backups.data_directory import BackupDependencies, open_backup, verify_backup
-from etcd_dr.workflows.external_backups.data_time import newest_time_in
-from etcd_dr.workflows.external_backups.identify import identify_head
-from etcd_dr.workflows.external_backups.locations import BackupArchive, BackupDirectory, BackupLocation, BackupSource
-from etcd_dr.workflows.external_backups.unwrap import entries_to_choose_from
-from etcd_dr.workflows.wal_replay.local_files import find_local_member
+from etcd_dr.workflows.external_backups.archives import BackupArchive, open_archive
+from etcd_dr.workflows.external_backups.contents import native_store_error, read_contents
+from etcd_dr.workflows.external_backups.locations import BackupPlace, locate_path
+from etcd_dr.workflows.external_backups.members import open_member
+from etcd_dr.workflows.external_backups.sources import BackupLocation, BackupSource, Listing
+from etcd_dr.workflows.external_backups.survey import SearchOptions, Survey
+from etcd_dr.workflows.external_backups.unwrap import remove_layers
 
-_Opened = TypeVar("_Opened")
-
-_MAX_IDENTIFIED = 100
-_MAX_EXAMINED = 32
-_MAX_UNRELATED_READS = 3
 _MAX_LISTED = 5
-_MAX_V2_DATABASE_BYTES = 32 << 20
-_POSSIBLE_BACKUPS = (BackupContent.DATABASE, None)
-_UNKNOWN_CONTENTS = (BackupContent.ENCRYPTED, BackupContent.UNSUPPORTED, BackupContent.UNREADABLE)
+_MAX_HISTORIES = 100
 
 
 @dataclass(frozen=True, slots=True)
 class ResolvedBackup:
-    """The backup to use. `choice` says how it was chosen, and is empty if the user specified it."""
+    """The backup to use.
+
+    Attributes:
+        argument: The command-line argument that selects exactly this backup.
+        choice: How the backup was chosen. It is empty if the user specified it.
+        skipped: The files that may be newer and cannot be used. No caller may ignore them.
+    """
 
     source: BackupSource
+    argument: str
     choice: str = ""
     warnings: tuple[str, ...] = ()
-    unusable: tuple[UnusableData, ...] = ()
+    skipped: tuple[UnusableFile, ...] = ()
 
     @property
     def messages(self) -> tuple[str, ...]:
         return (self.choice, *self.warnings) if self.choice else self.warnings
 
+    @property
+    def unusable(self) -> tuple[UnusableData, ...]:
+        """Describe `skipped` for a command that asks for confirmation."""
+        listed = [
+            UnusableData(escape_unprintable(f"cannot use {file.name}: {file.error.message}"), file.error.next_step)
+            for file in self.skipped[:_MAX_LISTED]
+        ]
+        if (more := len(self.skipped) - _MAX_LISTED) > 0:
+            listed.append(UnusableData(f"cannot use {format_count(more, 'more file')}"))
+        if listed and (advice := self._wal_advice):
+            listed[0] = replace(listed[0], remedy=hint(listed[0].remedy, advice))
+        return tuple(listed)
+
+    @property
+    def _wal_advice(self) -> str:
+        if self.source.member is None or _contains_wal(self.source):
+            return ""
+        wal_name = escape_unprintable(shlex.quote(self.source.member.wal_name))
+        if self.source.member.local is None:
+            return f"The older backup needs its WAL. Download {wal_name}, and set ETCD_WAL_DIR to the copy."
+        return f"The older backup needs its WAL. Set ETCD_WAL_DIR to {wal_name}."
+
+    def accept(self, *, skip_damaged: bool) -> ResolvedBackup:
+        """Raise the error of a skipped file, for a command that does not ask for confirmation.
+
+        With `skip_damaged`, a file that is proven to be damaged only causes a warning.
+        """
+        if blocking := [file for file in self.skipped if not (skip_damaged and file.is_damaged)]:
+            error = blocking[0].error
+            error.subject = blocking[0].name
+            others = [file.name for file in self.skipped if file is not blocking[0]]
+            error.next_step = hint(
+                error.next_step,
+                f"Other files that may be newer cannot be used either: {_join(others)}." if others else "",
+                f"To use an older backup instead, specify {escape_unprintable(shlex.quote(self.argument))}.",
+                self._wal_advice,
+            )
+            raise error
+        return replace(self, warnings=(*_describe_skipped(self.skipped), *self.warnings), skipped=())
+
 
 @contextmanager
-def open_resolved(
-    place: Path | BackupSource | BackupLocation,
-    open_source: Callable[[BackupSource], AbstractContextManager[_Opened]],
-    *,
-    dependencies: BackupDependencies,
-    wal_dir: Path | None = None,
-) -> Iterator[tuple[_Opened, ResolvedBackup]]:
-    """Choose a backup, and yield the result of `open_source` for it.
+def resolve_backup(place: Path | BackupPlace, options: SearchOptions) -> Iterator[ResolvedBackup]:
+    """Choose a backup, and yield it without its layers. It is verified only if there are others to choose from.
 
-    `wal_dir` is etcd's --wal-dir. A backup is verified here only if there are others to choose from. Raises
-    SnapshotAmbiguous if the user must choose.
+    Raises SnapshotAmbiguous if the user must choose.
     """
-    resolver = _Resolver(dependencies, wal_dir)
-    resolved = resolver.resolve(place)
+    if isinstance(place, Path):
+        place = locate_path(place, has_wal_dir=options.wal_dir is not None)
     with ExitStack() as stack:
-        try:
-            opened = stack.enter_context(open_source(resolved.source))
-        except UnsupportedFormat as error:
-            if not (entries := entries_to_choose_from(error)):
-                raise
-            inner = resolver.choose(BackupArchive(resolved.source, entries))
-            resolved = replace(inner, warnings=(*resolved.warnings, *inner.warnings))
-            opened = stack.enter_context(open_source(resolved.source))
-        yield opened, resolved
-
-
-def find_backups(location: BackupLocation, *, dependencies: BackupDependencies) -> Iterator[BackupCandidate]:
-    """Yield the newest files that appear to be backups, without verifying them."""
-    for candidate in find_candidates(location.files)[:_MAX_IDENTIFIED]:
-        content = _identify(location, candidate, dependencies)
-        if content is BackupContent.DATABASE or (content is None and match_name(candidate.name) >= NameMatch.KEYWORD):
-            yield candidate
-
-
-def _identify(
-    location: BackupLocation, candidate: BackupCandidate, dependencies: BackupDependencies
-) -> BackupContent | None:
-    """Return None if the first bytes do not show the content."""
-    if candidate.is_member:
-        return BackupContent.DATABASE
-    head = location.read_head(candidate.name)
-    return identify_head(head, dependencies=dependencies) if head is not None else None
-
-
-@dataclass(frozen=True, slots=True)
-class _Rejection:
-    candidate: BackupCandidate
-    content: BackupContent
-    error: EtcdDrError
-
-
-@dataclass(slots=True)
-class _Survey:
-    """The results of reading the files of one location. `inner` has the entry that was chosen in an archive."""
-
-    location: BackupLocation
-    intact: list[ExaminedBackup] = field(default_factory=list)
-    inner: dict[str, ResolvedBackup] = field(default_factory=dict)
-    rejected: list[_Rejection] = field(default_factory=list)
-
-    def failed_backups(self) -> list[_Rejection]:
-        """Return the rejected files that were meant to be backups, newest first."""
-        classifier = BackupClassifier(backup.candidate.name for backup in self.intact)
-        failed = (entry for entry in self.rejected if classifier.is_backup(entry.candidate.name, entry.content))
-        return sorted(failed, key=lambda entry: entry.candidate.file.taken_at, reverse=True)
-
-    def display(self, candidate: BackupCandidate) -> str:
-        return escape_unprintable(self.location.name_of(candidate.name))
+        resolver = _Resolver(place, options, stack)
+        if isinstance(place.content, BackupSource):
+            resolved = resolver.open_file(place.content, place.entry)
+        else:
+            resolved = resolver.choose(place.content, place.content.listing)
+        member = resolved.source.member
+        yield resolved if member is None else replace(resolved, warnings=(*resolved.warnings, *member.warnings))
 
 
 @dataclass(frozen=True, slots=True)
 class _Resolver:
-    dependencies: BackupDependencies
-    wal_dir: Path | None
+    place: BackupPlace
+    options: SearchOptions
+    stack: ExitStack
 
-    def resolve(self, place: Path | BackupSource | BackupLocation) -> ResolvedBackup:
-        if isinstance(place, BackupSource):
-            return ResolvedBackup(place)
-        return self._resolve_path(place) if isinstance(place, Path) else self.choose(place)
-
-    def _resolve_path(self, path: Path) -> ResolvedBackup:
-        source = BackupSource.at(path)
-        if source.entry or not os.path.isdir(path):  # noqa: PTH112 - Opening the source reports an error.
-            return ResolvedBackup(source)
-        member = find_local_member(path, wal_dir=self.wal_dir)
-        directory = BackupDirectory(path)
-        if member is None:
-            resolved = self.choose(directory)
-        else:
-            resolved = self._resolve_data_directory(directory, member.database)
-        unlisted = (
-            f"cannot read {escape_unprintable(name)}, which may have newer backups" for name in directory.unreadable
+    def open_file(self, file: BackupSource, entry: str) -> ResolvedBackup:
+        """Use a file, or search it if it is an archive. `entry` is the rest of the path that the user specified."""
+        dependencies = self.options.dependencies
+        limit_bytes = self.options.limit_bytes
+        source, kind = self.stack.enter_context(
+            remove_layers(nullcontext(file), dependencies=dependencies, limit_bytes=limit_bytes)
         )
-        return replace(resolved, warnings=(*resolved.warnings, *list(unlisted)[:_MAX_LISTED]))
-
-    def _resolve_data_directory(self, directory: BackupDirectory, database: Path | None) -> ResolvedBackup:
-        source = BackupSource(directory.path, directory.name)
-        backups = find_backups(directory, dependencies=self.dependencies)
-        others = [backup for backup in backups if backup.name not in ("", "member")]
-        if not others or directory.path.resolve().name == "snap":
-            return ResolvedBackup(source)
-        if database is None or not _has_keys(database):  # Kubespray saves such a copy next to its snapshot.
-            return self.choose(directory)
-        listed = "; ".join(
-            f"{escape_unprintable(directory.name_of(other.name))} ({format_timestamp(other.file.taken_at)}, "
-            f"{format_size(other.file.size_bytes)})"
-            for other in others[:_MAX_LISTED]
+        if not kind.is_archive:
+            if entry:
+                raise self._missing_entry_error()
+            return self._specified(source)
+        archive = self.stack.enter_context(
+            open_archive(source, kind.format, dependencies=dependencies, limit_bytes=limit_bytes)
         )
-        return ResolvedBackup(
-            source, warnings=(f"using the member's data, and not the other backups in the directory: {listed}",)
-        )
+        return self._select(archive, entry) if entry else self.choose(archive, archive.listing)
 
-    def choose(self, location: BackupLocation) -> ResolvedBackup:
-        files = location.files
-        if len(files) == 1 and location.name_of(files[0].name) == location.name:  # The URL of an object
-            return ResolvedBackup(location.source(files[0].name))
-        if any(file.name.startswith("v1/") and is_native_file(file.name) for file in files):
-            raise _native_store_error(location.name)  # Any other file in a store is unsigned, and may be planted.
-        candidates = find_candidates(files)
-        if len(candidates) == 1 and _identify(location, candidates[0], self.dependencies) in _POSSIBLE_BACKUPS:
-            source = location.source(candidates[0].name)
-            return ResolvedBackup(source, f"using {escape_unprintable(source.name)}")
-        return self._choose(location, candidates)[0]
+    def _select(self, archive: BackupArchive, entry: str) -> ResolvedBackup:
+        """Use the member, the file or the folder of an archive that the user specified."""
+        files = archive.listing.files
+        for member in split_members(files)[0]:
+            if entry in (posixpath.join(member.name, part).rstrip("/") for part in ("", "snap", "snap/db", "wal")):
+                return self._specified(self._open_member(archive, member))
+        for file in files:
+            if f"{entry}/".startswith(f"{file.name}/"):
+                rest = entry.removeprefix(file.name).lstrip("/")
+                return self.open_file(self.stack.enter_context(archive.open(file.name)), rest)
+        selected = [file for file in files if file.name.startswith(f"{entry}/")]
+        if not selected:
+            raise self._missing_entry_error()
+        for member in split_members(files)[0]:
+            if member.name.startswith(f"{entry}/"):
+                outside = (wal for folder, wal in member.wals.items() if not f"{folder}/".startswith(f"{entry}/"))
+                selected += (file for wal in outside for file in wal)
+        gaps = [gap for gap in archive.listing.gaps if not gap.name or gap.name.startswith(f"{entry}/")]
+        return self.choose(archive, Listing(list(dict.fromkeys(selected)), gaps))
 
-    def _choose(
-        self, location: BackupLocation, candidates: Sequence[BackupCandidate]
-    ) -> tuple[ResolvedBackup, ExaminedBackup]:
-        survey = _Survey(location)
-        for series in group_series(candidates):
-            self._examine_series(survey, series)
-        failed = survey.failed_backups()
-        newest = newest_backups(survey.intact)
-        if not newest:
-            raise _no_intact_backup_error(survey, failed)
-        if len(newest) > 1:
-            raise _ambiguity_error(survey, newest)
-        [chosen] = newest
-        newer = [entry for entry in failed if entry.candidate.file.taken_at >= chosen.candidate.file.taken_at]
-        if unknown := next((entry for entry in newer if entry.content in _UNKNOWN_CONTENTS), None):
-            unknown.error.next_step = hint(
-                unknown.error.next_step, f"To use an older backup instead, specify {survey.display(chosen.candidate)}."
+    def _specified(self, source: BackupSource) -> ResolvedBackup:
+        return ResolvedBackup(replace(source, name=self.place.name), self.place.to_argument(self.place.name))
+
+    def _open_member(self, location: BackupLocation, member: MemberEntries) -> BackupSource:
+        options = self.options
+        if not member.wals and options.wal_dir is None:
+            own_folders = [posixpath.join(member.name, folder) for folder in ("snap", "wal")]
+            for gap in location.listing.gaps:
+                if gap.name in own_folders:
+                    raise gap.error
+        return self.stack.enter_context(
+            open_member(
+                location,
+                member,
+                wal_dir=options.wal_dir,
+                limit_bytes=options.limit_bytes,
+                dependencies=options.dependencies,
             )
-            raise unknown.error
+        )
 
-        skipped = [entry for entry in failed if entry in newer or not entry.candidate.is_dated]
-        warnings = [
-            f"skipped {survey.display(entry.candidate)}: {entry.error.message}" for entry in skipped[:_MAX_LISTED]
-        ]
-        if len(skipped) > _MAX_LISTED:
-            warnings.append(f"skipped {format_count(len(skipped) - _MAX_LISTED, 'more unusable backup')}")
-        empty = [backup for backup in survey.intact if not backup.live_keys and backup.is_later_than(chosen)]
-        warnings += (f"skipped {survey.display(backup.candidate)}: it has no keys" for backup in empty[:_MAX_LISTED])
-        inner = survey.inner.get(chosen.candidate.name) or ResolvedBackup(location.source(chosen.candidate.name))
-        choice = f"using {escape_unprintable(inner.source.name)}, which is the newest intact backup"
-        return ResolvedBackup(inner.source, choice, (*warnings, *inner.warnings)), chosen
+    def _missing_entry_error(self) -> FileUnreadable:
+        return FileUnreadable(
+            "the file is not an archive with this entry",
+            subject=self.place.name,
+            next_step="Specify only the path of the file.",
+        )
 
-    def _examine_series(self, survey: _Survey, series: Sequence[BackupCandidate]) -> None:
-        """Read the files from the newest to the first intact one, and then those that may have better data."""
-        unrelated = 0
-        for index, candidate in enumerate(series):
-            content = self._examine(survey, candidate)
-            if content is None:
-                for rival in find_rivals(candidate, series[index + 1 :]):
-                    self._examine(survey, rival)
-                return
-            unrelated += content is BackupContent.ARCHIVE and match_name(candidate.name) < NameMatch.KEYWORD
-            if content in _UNKNOWN_CONTENTS or unrelated == _MAX_UNRELATED_READS:
-                return
+    def choose(self, location: BackupLocation, listing: Listing) -> ResolvedBackup:
+        if any(file.name.startswith("v1/") and is_native_file(file.name) for file in listing.files):
+            raise native_store_error(location.name)  # Any other file in a store is unsigned, and may be planted.
+        contents = read_contents(location, listing, prefix="", dependencies=self.options.dependencies)
+        candidates = [possible.candidate for possible in contents.possible]
+        if (resolved := self._use_own_member(location, candidates)) is not None:
+            return resolved
+        survey = self.stack.enter_context(closing(Survey(self.options)))
+        survey.search(location, contents, name=self.place.name, is_only=True)
+        series = frozenset(survey.backup_series)
+        failed = [file for file in survey.unusable if file.may_be_backup(series)]
+        failed.sort(key=lambda file: (not file.is_damaged, file.candidate.taken_at), reverse=True)
+        if survey.source is None:
+            raise _no_intact_backup_error(location, listing, failed)
+        return self._conclude(survey, survey.source, failed)
 
-    def _examine(self, survey: _Survey, candidate: BackupCandidate) -> BackupContent | None:
-        """Add a file to the survey. Return None if it is an intact backup, and otherwise its content."""
-        if candidate.is_member and _is_v2_backup(survey.location.source(candidate.name)):
-            return BackupContent.OTHER
-        content = _identify(survey.location, candidate, self.dependencies)
-        is_named = match_name(candidate.name) >= NameMatch.NEUTRAL
-        if content in (BackupContent.TEXT, BackupContent.OTHER) and not is_named:
-            return content
-        if len(survey.intact) == _MAX_EXAMINED:
-            if candidate.is_dated:  # The files are read in order, so this one is older than the others.
-                return None
-            raise _ambiguity_error(survey, survey.intact, reason="too many backups that have no time in their names")
-        try:
-            survey.intact.append(self._read(survey, candidate))
-        except (IdentityMissing, DecryptionFailed) as error:
-            rejection = _Rejection(candidate, BackupContent.ENCRYPTED, error)
-        except FileUnreadable as error:
-            rejection = _Rejection(candidate, BackupContent.UNREADABLE, error)
-        except SnapshotDamaged as error:
-            rejection = _Rejection(candidate, content or BackupContent.UNDECODABLE, error)
-        except UnsupportedFormat as error:
-            fallback = BackupContent.ENCRYPTED if error.context.get("is_encrypted") else BackupContent.ARCHIVE
-            rejection = _Rejection(candidate, content or fallback, error)
-        else:
+    def _use_own_member(self, location: BackupLocation, candidates: Sequence[BackupCandidate]) -> ResolvedBackup | None:
+        """Return the member, if the location is its `member` directory, or is its data directory and that suffices."""
+        names = ("", "member") if self.options.prefers_member else ("",)
+        own = next((candidate for candidate in candidates if candidate.member and candidate.name in names), None)
+        if own is None or own.member is None:
             return None
-        survey.rejected.append(rejection)
-        return rejection.content
+        source = self._open_member(location, own.member)
+        others = [
+            f"{location.name_of(other.name)} ({format_timestamp(other.taken_at)}, {format_size(other.size_bytes)})"
+            for other in candidates
+            if other is not own
+        ]
+        if not others:
+            return self._specified(source)
+        peeked = boltdb.peek_file(source.path)
+        if own.name and (peeked is None or peeked.revision == 1):  # Kubespray saves such a copy next to its snapshot.
+            return None
+        warning = f"using the member's data, and not the other possible backups in the directory: {_join(others)}"
+        return replace(self._specified(source), warnings=(warning,))
 
-    def _read(self, survey: _Survey, candidate: BackupCandidate) -> ExaminedBackup:
-        source = survey.location.source(candidate.name)
-        context = self.dependencies.context
-        try:
-            with open_backup(source, wal_dir=self.wal_dir, dependencies=self.dependencies) as backup:
-                status = verify_backup(backup, source.name, context, live_keys=True)
-                name = backup.plain.name
-                data_time = name.taken_at if not name.assumption else None
-                data_time = data_time or newest_time_in(backup.plain.path, now=context.clock.now())
-        except UnsupportedFormat as error:
-            entries = entries_to_choose_from(error)
-            if source.entry or not entries:  # An entry of an inner archive cannot be selected.
-                raise
-            inner, examined = self._choose(BackupArchive(source, entries), find_candidates(entries))
-            survey.inner[candidate.name] = inner
-            return replace(examined, candidate=candidate)
-        identity = (value for member in status.members for value in (format_etcd_id(member.id), *member.peer_urls))
-        return ExaminedBackup(
-            candidate, status.current_revision, status.live_key_count or 0, frozenset(identity), data_time
-        )
+    def _conclude(self, survey: Survey, source: BackupSource, failed: Sequence[UnusableFile]) -> ResolvedBackup:
+        chosen = survey.best
+        name = escape_unprintable(source.name)
+        choice = f"using {name}" if source.name != self.place.name else ""
+        skipped = list(failed)
+        warnings = []
+        if chosen is not None:
+            self._raise_if_ambiguous(survey.intact, chosen)
+            choice = f"using {name}, which is the newest intact backup"
+            others = [file for file in failed if file.candidate is not chosen.candidate]
+            skipped = [file for file in others if file.may_be_newer_than(chosen)]
+            # Only the modification time shows that these are older, and the chosen file may be a recent copy.
+            undated = (file for file in others if file.candidate.named_at is None and file.revision is None)
+            warnings += _describe_skipped([file for file in undated if not file.may_be_newer_than(chosen)])
+            empty = [backup.name for backup in survey.intact if not backup.live_keys and backup.is_later_than(chosen)]
+            warnings += (f"skipped {escape_unprintable(name)}: it has no keys" for name in empty[:_MAX_LISTED])
+        if survey.compared_by_header:
+            count = format_count(survey.compared_by_header, "older file")
+            choice += f" ({count} of the same job compared by name, date and transaction counter only)"
+        if unknown := list(_unknown_files(survey.unusable, failed, chosen)):
+            warnings.append(f"skipped files with unknown content that are not named like backups: {_join(unknown)}")
+        argument = self.place.to_argument(source.name)
+        return ResolvedBackup(source, argument, choice, tuple(warnings), tuple(skipped))
 
-
-def _is_v2_backup(member: BackupSource) -> bool:
-    """Return whether the database is the output of `etcdctl backup`, which is valid but has no `key` bucket."""
-    database = member.path / "snap/db"
-    with suppress(SnapshotDamaged, FileUnreadable, OSError):
-        if database.stat().st_size <= _MAX_V2_DATABASE_BYTES:
-            findings = boltdb.examine(database, live_keys=False).errors
-            return bool(findings) and all(finding.code == "bucket.missing" for finding in findings)
-    return False
-
-
-def _has_keys(database: Path) -> bool:
-    with suppress(SnapshotDamaged, FileUnreadable, OSError):
-        return next(iter(boltdb.newest_records(database)), None) is not None
-    return False
-
-
-def _native_store_error(name: str) -> FileUnreadable:
-    return FileUnreadable(
-        "this is a store of etcd-dr, and not a backup of another tool",
-        subject=name,
-        next_step=f"Specify it with --store {shlex.quote(name)}.",
-    )
-
-
-def _no_intact_backup_error(survey: _Survey, failed: Sequence[_Rejection]) -> EtcdDrError:
-    name = survey.location.name
-    if failed:
-        error = next((entry.error for entry in failed if entry.content in _UNKNOWN_CONTENTS), failed[0].error)
-        if len(failed) > 1:
-            others = format_count(len(failed) - 1, "other backup")
-            error.next_step = hint(
-                f"The {others} in {escape_unprintable(name)} cannot be used either.", error.next_step
+    def _raise_if_ambiguous(self, intact: Sequence[ExaminedBackup], chosen: ExaminedBackup) -> None:
+        newest = newest_backups(intact, limit=_MAX_HISTORIES)
+        own = next((backup for backup in intact if backup.candidate.is_own_member), None)
+        if len(newest) > 1 and all(map(chosen.is_of_same_cluster, newest)):
+            reason = (
+                "there is a later backup with a lower revision than an earlier one. Either the cluster lost data or was "
+                "restored in between, or the file is a recent copy of an old backup"
             )
-        return error
-    if any(is_native_file(file.name) for file in survey.location.files):
-        return _native_store_error(name)
-    return FileUnreadable(
-        f"found no etcd snapshot and no data directory among {format_count(len(survey.location.files), 'file')}",
-        subject=name,
-        next_step="Specify a snapshot file, an archive, etcd's --data-dir, or the directory that contains the backups.",
-    )
-
-
-def _ambiguity_error(survey: _Survey, backups: Sequence[ExaminedBackup], reason: str = "") -> SnapshotAmbiguous:
-    if not reason and all(backups[0].is_of_same_cluster(other) for other in backups):
-        reason = (
-            "a later backup with a lower revision than an earlier one. Either the cluster lost data or was restored "
-            "in between, or the file is a recent copy of an old backup"
+        elif len(newest) > 1:
+            reason = "there are backups of several etcd clusters"
+        elif own is not None and own.live_keys and own.revision < chosen.revision:
+            reason = "the data directory contains a backup with a higher revision than its member"
+            newest.append(own)
+        else:
+            return
+        latest = max(newest[1:], key=lambda backup: backup.taken_at)
+        offered = newest[: _MAX_LISTED - 1]
+        if not any(backup is latest for backup in offered):
+            offered.append(latest)
+        lines = [
+            f"{escape_unprintable(shlex.quote(self.place.to_argument(backup.name)))} ({backup.summary})"
+            for backup in offered
+        ]
+        raise SnapshotAmbiguous(
+            f"cannot choose a backup, because {reason}",
+            subject=self.place.name,
+            next_step=hint(
+                "Specify one of these paths instead:",
+                *lines,
+                "The other choices have no higher revision than the first." if len(newest) > len(lines) else "",
+            ),
         )
-    lines = []
-    for backup in backups[:_MAX_LISTED]:
-        inner = survey.inner.get(backup.candidate.name)
-        name = escape_unprintable(inner.source.name) if inner is not None else survey.display(backup.candidate)
-        lines.append(f"{shlex.quote(name)} ({backup.summary})")
-    return SnapshotAmbiguous(
-        f"cannot choose a backup, because there {'is' if reason.startswith('a ') else 'are'} "
-        f"{reason or 'backups of several etcd clusters'}",
-        subject=survey.location.name,
-        next_step=hint("Specify one of these paths instead:", *lines),
+
+
+def _contains_wal(source: BackupSource) -> bool:
+    """Return whether the name of a member also selects its WAL."""
+    wal_name = source.member.wal_name if source.member is not None else ""
+    is_inside = f"{wal_name}/".startswith(f"{source.name.rstrip('/')}/")
+    return not wal_name or is_inside or isinstance(source.location, BackupArchive)
+
+
+def _unknown_files(
+    unusable: Iterable[UnusableFile], failed: Sequence[UnusableFile], chosen: ExaminedBackup | None
+) -> Iterator[str]:
+    reported = {file.name for file in failed}
+    for file in unusable:
+        if file.is_content_unknown and file.name not in reported and (chosen is None or file.may_be_newer_than(chosen)):
+            yield file.name
+
+
+def _describe_skipped(files: Sequence[UnusableFile]) -> list[str]:
+    warnings = [escape_unprintable(f"skipped {file.name}: {file.error.message}") for file in files[:_MAX_LISTED]]
+    if len(files) > _MAX_LISTED:
+        warnings.append(f"skipped {format_count(len(files) - _MAX_LISTED, 'more unusable backup')}")
+    return warnings
+
+
+def _join(names: Sequence[str]) -> str:
+    more = f", and {len(names) - _MAX_LISTED} more" if len(names) > _MAX_LISTED else ""
+    return escape_unprintable(", ".join(names[:_MAX_LISTED])) + more
+
+
+def _no_intact_backup_error(location: BackupLocation, listing: Listing, failed: Sequence[UnusableFile]) -> EtcdDrError:
+    if failed:
+        error = failed[0].error
+        if others := [file.name for file in failed if file.name != failed[0].name]:
+            error.next_step = hint(f"The other backups cannot be used either: {_join(others)}.", error.next_step)
+        return error
+    if any(is_native_file(file.name) for file in listing.files):
+        return native_store_error(location.name)
+    error_type = UnsupportedFormat if isinstance(location, BackupArchive) else FileUnreadable
+    return error_type(
+        f"found no etcd snapshot and no data directory among {format_count(len(listing.files), 'file')}",
+        subject=location.name,
+        next_step="Specify a snapshot file, an archive, etcd's --data-dir, or the directory that contains the backups.",
     )

@@ -34,6 +34,7 @@ from etcd_dr.domain.external_backups.ledger import (
     ServerToken,
     group_backups_by_cluster,
 )
+from etcd_dr.domain.external_backups.member_entries import split_members
 from etcd_dr.domain.external_backups.scan_plan import (
     BackupScanPlan,
     ListedBackupFile,
@@ -64,6 +65,7 @@ from etcd_dr.errors import (
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Phase
 from etcd_dr.ports.etcd import EtcdConnector
+from etcd_dr.workflows.external_backups.data_directory import open_without_wal
 from etcd_dr.workflows.external_backups.identify import identify_file, identify_head, read_head
 from etcd_dr.workflows.external_backups.import_file import (
     BOOTSTRAP_LABEL,
@@ -71,15 +73,20 @@ from etcd_dr.workflows.external_backups.import_file import (
     ImportDependencies,
     ImportRequest,
 )
+from etcd_dr.workflows.external_backups.locations import BackupPlace
+from etcd_dr.workflows.external_backups.resolve import resolve_backup
+from etcd_dr.workflows.external_backups.sources import BackupSource
 from etcd_dr.workflows.external_backups.store import ExternalBackupFiles, read_ledger
-from etcd_dr.workflows.external_backups.unwrap import unwrap_file
+from etcd_dr.workflows.external_backups.survey import SearchOptions
+from etcd_dr.workflows.external_backups.unwrap import describe_database
 from etcd_dr.workflows.health.observe_members import observe_members
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.commit import stored_usage
 from etcd_dr.workflows.snapshots.database import PlainFile, request_hash, verify_consistent
 from etcd_dr.workflows.snapshots.removal import build_removal_record, delete_objects, list_removal_records
 from etcd_dr.workflows.transfer import ReadBackResult, StoredCopy
-from etcd_dr.workflows.wal_replay.member_log import MAX_WAL_FILE_BYTES, MemberLog, find_member_entries
+from etcd_dr.workflows.wal_replay.member_log import MemberLog
+from etcd_dr.workflows.wal_replay.wal_choice import WalDirectory, choose_wal
 
 _LARGE_FILE_BYTES = 16 << 20
 """The size from which a file counts toward a scan's batch size even if the file is not a backup.
@@ -480,14 +487,15 @@ def _record_file(
     path: Path, backup: _DownloadedBackup, request: ImportRequest, catalog: Catalog, *, dependencies: ImportDependencies
 ) -> None:
     name = backup.file.name
-    with unwrap_file(
-        path,
-        name=backup.files.url_of(backup.file),
-        dependencies=dependencies,
-        limit_bytes=request.limit_bytes,
-        with_member=True,
-    ) as plain:
-        log = plain.member.log if plain.member is not None and plain.member.log.has_wal else _find_listed_log(backup)
+    url = backup.files.url_of(backup.file)
+    options = SearchOptions(dependencies, open_without_wal, limit_bytes=request.limit_bytes)
+    with resolve_backup(BackupPlace(url, BackupSource(path, url)), options) as resolved:
+        plain = describe_database(resolved.accept(skip_damaged=False).source)
+        log = (
+            plain.member.log
+            if plain.member is not None and plain.member.log.has_wal
+            else _find_listed_log(backup, path)
+        )
         if not plain.kind.is_database:
             raise UnsupportedFormat(f"the member's database is missing or destroyed. {_WAL_MAY_HELP}", subject=name)
         if not plain.is_streamable:
@@ -510,19 +518,12 @@ def _record_file(
             raise
 
 
-def _find_listed_log(backup: _DownloadedBackup) -> MemberLog | None:
-    """Return the WAL next to a database, if the backup is an unpacked copy of a data directory."""
+def _find_listed_log(backup: _DownloadedBackup, database: Path) -> MemberLog | None:
+    """Return the WAL of a database, if the backup is an unpacked copy of a data directory."""
     if not f"/{backup.file.name}".endswith("/snap/db"):
         return None
-    wal_dir = backup.file.name.removesuffix("snap/db") + "wal/"
-    files = {file.name: file for file in backup.files.listed if file.name.startswith(wal_dir)}
-    if (member := find_member_entries(files)) is None:
-        return None
 
-    def read_wal(name: str) -> Iterator[bytes]:
-        file = files[member.log[name]]
-        if file.size_bytes > MAX_WAL_FILE_BYTES:
-            raise FileUnreadable("the file is too large", subject=file.name)
+    def read_wal(file: ListedBackupFile) -> Iterator[bytes]:
         try:
             with backup.files.read(file) as chunks:
                 yield from chunks
@@ -531,7 +532,10 @@ def _find_listed_log(backup: _DownloadedBackup) -> MemberLog | None:
         except StoreError as error:
             raise FileUnreadable(error.message, subject=file.name) from error
 
-    return MemberLog(list(member.log), read_wal)
+    members, _ = split_members(backup.files.listed)
+    wals = next((member.wals for member in members if member.database == backup.file), {})
+    directories = [WalDirectory.of(folder, files, read_wal) for folder, files in wals.items()]
+    return choose_wal(directories, database, subject=backup.file.name)[0].log if directories else None
 
 
 @dataclass(slots=True, kw_only=True)

@@ -32,9 +32,10 @@ from etcd_dr.workflows.external_backups.import_file import (
     FileImport,
     ImportRequest,
 )
-from etcd_dr.workflows.external_backups.keys import read_local_keys
-from etcd_dr.workflows.external_backups.locations import BackupLocation
-from etcd_dr.workflows.external_backups.resolve import ResolvedBackup, open_resolved
+from etcd_dr.workflows.external_backups.keys import read_keys
+from etcd_dr.workflows.external_backups.locations import BackupPlace
+from etcd_dr.workflows.external_backups.resolve import ResolvedBackup, resolve_backup
+from etcd_dr.workflows.external_backups.survey import SearchOptions
 from etcd_dr.workflows.transfer import StoredCopy
 from etcd_dr.workflows.wal_replay.newest_database import describe_replay
 
@@ -50,16 +51,18 @@ class ImportedBackup:
 
 
 def import_temporarily(
-    place: Path | BackupLocation, request: ImportRequest, *, dependencies: BackupImportDependencies
+    place: Path | BackupPlace, request: ImportRequest, *, dependencies: BackupImportDependencies
 ) -> ImportedBackup:
-    """Choose, verify and import a backup. The store of `dependencies` must be empty."""
-    open_source = partial(open_backup, wal_dir=request.wal_dir, dependencies=dependencies)
-    with open_resolved(place, open_source, wal_dir=request.wal_dir, dependencies=dependencies) as (backup, resolved):
+    """Choose, verify and import a backup. The store of `dependencies` must be empty.
+
+    The caller must report the newer files that could not be used, which are in `resolved.unusable`.
+    """
+    open_data = partial(open_backup, dependencies=dependencies)
+    options = SearchOptions(dependencies, open_data, request.wal_dir)
+    with resolve_backup(place, options) as resolved, open_data(resolved.source) as backup:
         source = resolved.source
         reject_avoidable_loss(backup.replay, source.name)
-        keys = backup.plain.keys
-        if keys is None and isinstance(place, Path):
-            keys = read_local_keys(place, backup=source.path)
+        keys = read_keys(place, source, dependencies)
         outcome = _TemporaryImport(
             source.name,
             shlex.quote(source.name),

@@ -6,9 +6,9 @@ snapshot are checked, but the snapshot is never uploaded to the store or recorde
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
-from dataclasses import dataclass, replace
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
 from datetime import datetime
 from itertools import chain
 from pathlib import Path
@@ -28,13 +28,8 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.etcd import DatabaseHistory, EtcdConnector
 from etcd_dr.ports.files import ScratchSpace
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.external_backups.archives import UnwrappedMember
-from etcd_dr.workflows.external_backups.locations import BackupSource
-from etcd_dr.workflows.external_backups.unwrap import (
-    UnwrapDependencies,
-    entries_to_choose_from,
-    unwrap_file,
-)
+from etcd_dr.workflows.external_backups.sources import BackupSource
+from etcd_dr.workflows.external_backups.unwrap import describe_database
 from etcd_dr.workflows.transfer import read_plain, receive_stream
 
 
@@ -78,10 +73,6 @@ class OpenDatabase:
         return escape_unprintable(f"{self.name}{taken}, revision {self.versions.revision}")
 
 
-OpenArchivedMember = Callable[[Path, UnwrappedMember], AbstractContextManager[OpenDatabase]]
-"""Opens the database that was extracted from the archive of a data directory, together with its WAL."""
-
-
 def examine_pages(path: Path, context: Context) -> Examination:
     return boltdb.examine(path, live_keys=False, stop=context.raise_if_cancelled)
 
@@ -121,31 +112,24 @@ def open_examined(
 
 
 @contextmanager
-def open_file(
-    source: BackupSource, *, dependencies: UnwrapDependencies, open_member: OpenArchivedMember
-) -> Iterator[OpenDatabase]:
-    path = source.path
-    name = source.name
-    context = dependencies.context
+def open_file(source: BackupSource, *, context: Context) -> Iterator[OpenDatabase]:
+    """Open a database file whose layers were removed."""
     with ExitStack() as stack:
         try:
-            plain = stack.enter_context(
-                unwrap_file(path, name=name, dependencies=dependencies, with_member=True, entry=source.entry)
-            )
+            plain = describe_database(source)
         except UnsupportedFormat as error:
             # A database is recognized by its meta pages, so one that has lost both has an unknown format.
-            if entries_to_choose_from(error) or has_meta_page(path):
+            if has_meta_page(source.path):
                 raise
             try:
-                database = stack.enter_context(open_examined(path, name=name, taken_at=None, context=context))
+                opened = open_examined(source.path, name=source.name, taken_at=None, context=context)
+                database = stack.enter_context(opened)
             except SnapshotDamaged:
                 raise error from None
         else:
             taken_at = plain.name.taken_at or plain.changed_at
-            if plain.member is not None:
-                database = replace(stack.enter_context(open_member(plain.path, plain.member)), taken_at=taken_at)
-            else:
-                database = stack.enter_context(open_examined(plain.path, name=name, taken_at=taken_at, context=context))
+            opened = open_examined(plain.path, name=source.name, taken_at=taken_at, context=context)
+            database = stack.enter_context(opened)
         yield database
 
 

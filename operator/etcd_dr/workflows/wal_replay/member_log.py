@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from posixpath import basename, dirname
 
 from etcd_dr.domain.wal_position import WalPosition, is_wal_name
 from etcd_dr.domain.wal_replay.raft_log import RaftLog
@@ -26,8 +25,8 @@ class MemberLog:
     def has_wal(self) -> bool:
         return any(map(is_wal_name, self.file_names))
 
-    def position(self, *, applied_index: int) -> WalPosition:
-        """Return how far the WAL reaches. An unreadable file is reported in the result."""
+    def open(self) -> RaftLog:
+        """Return a reader for the entries. It reports an unreadable file as a problem of the log."""
 
         def read(name: str) -> bytes:
             try:
@@ -35,37 +34,11 @@ class MemberLog:
             except FileUnreadable as error:
                 raise WalUnreadable(error.message) from error
 
+        return RaftLog(self.file_names, read)
+
+    def position(self, *, applied_index: int) -> WalPosition:
+        """Return how far the WAL reaches. An unreadable file is reported in the result."""
         try:
-            return RaftLog(self.file_names, read).position(applied_index=applied_index)
+            return self.open().position(applied_index=applied_index)
         except WalUnreadable as error:
             return WalPosition(0, problem=str(error))
-
-
-@dataclass(frozen=True, slots=True)
-class MemberEntries:
-    """The paths of one member's files in a listing. `log` has its `.wal` and `.snap` files, by file name."""
-
-    database: str | None
-    log: dict[str, str]
-
-
-def find_member_entries(paths: Collection[str]) -> MemberEntries | None:
-    """Find a member's files among the paths of an archive. Return None unless there is exactly one member.
-
-    The WAL can be missing or in any directory, because of etcd's --wal-dir.
-    """
-    databases = [path for path in paths if f"/{path}".endswith("/snap/db")]
-    wal_files = [path for path in paths if is_wal_name(basename(path))]
-    wal_dirs = set(map(dirname, wal_files))
-    if len(databases) > 1:
-        return None
-    database = next(iter(databases), None)
-    if database is not None and (default_dir := database.removesuffix("snap/db") + "wal") in wal_dirs:
-        wal_dirs = {default_dir}
-    if len(wal_dirs) > 1 or (database is None and not wal_dirs):
-        return None
-    wal_dir = next(iter(wal_dirs), "")
-    snap_dir = dirname(database) if database is not None else wal_dir.removesuffix("wal") + "snap"
-    raft_snapshots = [path for path in paths if dirname(path) == snap_dir and path.endswith(".snap")]
-    log = [*raft_snapshots, *(path for path in wal_files if dirname(path) == wal_dir)]
-    return MemberEntries(database, {basename(path): path for path in log})

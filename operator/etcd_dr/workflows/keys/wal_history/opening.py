@@ -27,7 +27,8 @@ from etcd_dr.errors import SnapshotDamaged
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.files import ScratchDirectories, ScratchSpace
-from etcd_dr.workflows.external_backups.archives import UnwrappedMember
+from etcd_dr.workflows.external_backups.sources import BackupSource, MemberData
+from etcd_dr.workflows.external_backups.unwrap import describe_database
 from etcd_dr.workflows.history.databases import OpenDatabase, examine_pages, find_problem
 from etcd_dr.workflows.keys.data_directory import (
     MemberDataPaths,
@@ -38,7 +39,6 @@ from etcd_dr.workflows.keys.data_directory import (
 )
 from etcd_dr.workflows.keys.wal_history.damaged import combine_with_wal
 from etcd_dr.workflows.keys.wal_history.versions import MemberWal, WalHistory, exempt_from_gc, open_wal
-from etcd_dr.workflows.wal_replay.local_files import with_local_wal
 
 _TOO_BUSY = "the database kept changing while it was being copied (to read from a running member, use --from now)"
 _MAY_BE_DENIED = (
@@ -125,26 +125,29 @@ def open_data_directory(
 
 
 @contextmanager
-def open_archived_member(
-    archive: Path,
-    database: Path,
-    member: UnwrappedMember,
+def open_member_history(
+    source: BackupSource,
+    member: MemberData,
     *,
-    wal_dir: Path | None,
     directories: ScratchDirectories,
     scratch: ScratchSpace,
     warn: Callable[[str], None],
     context: Context,
 ) -> Iterator[OpenDatabase]:
-    """Extract the WAL from the archive of a data directory, and open it with the extracted database."""
-    log = with_local_wal(member.log, wal_dir)
-    with directories.open(expected_bytes=0) as directory:
-        for name in filter(is_wal_name, log.file_names):
-            with (directory / name).open("xb") as file:
-                file.writelines(context.track_chunks(log.read_wal(name)))
-        paths = MemberDataPaths(archive, database if member.has_database else None, directory if log.has_wal else None)
-        with open_data_directory(paths, scratch=scratch, warn=warn, context=context) as opened:
-            yield opened
+    """Open the key history of a member that a search has found. A WAL in an archive is extracted first."""
+    database = source.path if member.has_database else None
+    with ExitStack() as stack:
+        wal_dir = member.local.wal_dir if member.local is not None else None
+        if wal_dir is None and member.log.has_wal:
+            wal_dir = stack.enter_context(directories.open(expected_bytes=0))
+            for name in filter(is_wal_name, member.log.file_names):
+                with (wal_dir / name).open("xb") as file:
+                    file.writelines(context.track_chunks(member.log.read_wal(name)))
+        paths = MemberDataPaths(Path(source.name), database, wal_dir)
+        opened = stack.enter_context(open_data_directory(paths, scratch=scratch, warn=warn, context=context))
+        if member.local is None:  # The extracted files are new.
+            opened = replace(opened, taken_at=describe_database(source).name.taken_at or member.changed_at)
+        yield opened
 
 
 def _withhold_deniable_writes(log: MemberWal, database: _IntactDatabase) -> int:
