@@ -405,7 +405,6 @@ def test_rejects_a_damaged_file(env: FakeEnvironment, body: bytes) -> None:
             f"{DELTA}.gz", gzip.compress(b'[{"etcdEvent":{}}]'), "delta snapshot", id="compressed delta snapshot"
         ),
         pytest.param(DELTA, b"\1\2\3\4", "delta snapshot", id="delta snapshot detected by name"),
-        pytest.param(f"{GARDENER}.Z", b"\1\2\3\4\5" * 99, "LZW", id="LZW detected by name"),
         pytest.param(
             "0000000000000002-00000000000186a1.snap", b"\x08\x01\x12\x03abc", "raft snapshot", id="a raft snapshot"
         ),

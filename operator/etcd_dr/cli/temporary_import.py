@@ -41,9 +41,7 @@ def import_argument(
     database = snapshot.manifest.database
     unusable = imported.resolved.unusable
     # To skip the newer files, a command must specify the chosen backup instead of its location.
-    invocation.add_backup_to_hints(
-        imported.resolved.source.name if unusable else argument, snapshot_id=str(snapshot.id)
-    )
+    invocation.add_backup_to_hints(imported.resolved.argument if unusable else argument, snapshot_id=str(snapshot.id))
     report_choice(invocation, imported.resolved, (*imported.warnings, *(data.problem for data in unusable)))
     invocation.note(
         escape_unprintable(

@@ -29,7 +29,6 @@ from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
 from etcd_dr.workflows.external_backups.unwrap import MAX_LAYERS, MAX_PLAIN_BYTES, UnwrapDependencies
 
-_COMPRESSED = (FileFormat.GZIP, FileFormat.ZSTD, FileFormat.XZ, FileFormat.BZIP2, FileFormat.ZLIB)
 _CHUNK_BYTES = 1 << 20
 _SMALL_SLICE_BYTES = 256
 _ARCHIVE_ERRORS = (tarfile.TarError, zipfile.BadZipFile, zlib.error, EOFError)
@@ -69,7 +68,7 @@ def inspect_head(head: bytes, *, name: str, dependencies: UnwrapDependencies) ->
             return FileHead(kind, _find_header(head) if kind.is_database else None, is_encoded=depth > 0)
         if kind.format is FileFormat.AGE:
             head = _decrypt_head(head, name, dependencies.decoder)
-        elif kind.format in _COMPRESSED:
+        elif kind.is_compressed:
             head = read_head(_DecodedChunks(_decompress([head], kind, dependencies.decoder), dependencies.context))
         else:
             is_zip = kind.format is FileFormat.ZIP
@@ -145,7 +144,7 @@ def _identify(chunks: Iterator[bytes], dependencies: UnwrapDependencies, *, dept
 def _identify_layer(
     kind: FileKind, chunks: Iterator[bytes], dependencies: UnwrapDependencies, *, depth: int
 ) -> BackupContent:
-    if kind.format in _COMPRESSED:
+    if kind.is_compressed:
         return _identify(_decompress(chunks, kind, dependencies.decoder), dependencies, depth=depth)
     if kind.format is FileFormat.FRAMED:
         return _identify(chain([next(chunks)[kind.start :]], chunks), dependencies, depth=depth)
