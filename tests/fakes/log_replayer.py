@@ -16,6 +16,9 @@ _PUT_FIELD = 4
 
 
 class FakeLogReplayer:
+    def version_for(self, server: EtcdVersion | None) -> EtcdVersion:
+        return server or EtcdVersion(3, 5, 30)
+
     def replay(
         self,
         base: Path | None,

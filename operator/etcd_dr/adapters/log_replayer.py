@@ -54,6 +54,9 @@ class EtcdLogReplayer:
         self._programs = programs
         self._restorer = restorer
 
+    def version_for(self, server: EtcdVersion | None) -> EtcdVersion:
+        return self._choose_etcd(server).version
+
     def replay(
         self,
         base: Path | None,
@@ -63,8 +66,7 @@ class EtcdLogReplayer:
         server: EtcdVersion | None,
         cancellation: Cancellation,
     ) -> Path:
-        search_locations = self._programs.search_locations
-        program = choose_program(self._programs.find("etcd"), server, name="etcd", search_locations=search_locations)
+        program = self._choose_etcd(server)
         directory = directory.absolute()
         directory.mkdir(mode=0o700)
         if base is None:
@@ -79,6 +81,11 @@ class EtcdLogReplayer:
         _run_etcd(program, data_dir, load_bytes=database.stat().st_size + wal.stat().st_size, cancellation=cancellation)
         wal.unlink()
         return database
+
+    def _choose_etcd(self, server: EtcdVersion | None) -> EtcdProgram:
+        programs = self._programs.find("etcd")
+        exact = [program for program in programs if program.version == server and program.version.patch]
+        return choose_program(exact or programs, server, name="etcd", search_locations=self._programs.search_locations)
 
 
 def _append_entries(wal: Path, requests: Iterable[bytes]) -> None:

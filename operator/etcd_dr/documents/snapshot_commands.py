@@ -87,7 +87,7 @@ class MemberDataDocument(JsonDocument):
             origin=replay.origin,
             revision=replay.status.current_revision if replay.status is not None else 0,
             added_revisions=replay.added_revisions,
-            missing_writes=None if replay.wal.problem else replay.remaining_writes,
+            missing_writes=None if replay.wal.problem else replay.remaining_writes + replay.uncertain_writes,
         )
 
 

@@ -130,6 +130,12 @@ class MemberHost(Protocol):
 class LogReplayer(Protocol):
     """Lets a real etcd apply the requests of a write-ahead log to a copy of a database."""
 
+    def version_for(self, server: EtcdVersion | None) -> EtcdVersion:
+        """Return the version that `replay` runs: `server` if it is installed, or else the newest of its minor version.
+
+        A patch number of 0 stands for an unknown one, as in etcd's cluster version. Raises ToolMissing.
+        """
+
     def replay(
         self,
         base: Path | None,

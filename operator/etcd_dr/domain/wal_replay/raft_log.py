@@ -62,7 +62,6 @@ class _Run:
     file: str
     cursor: WalCursor
     has_requests: bool = False
-    size_bytes: int = 0
 
 
 @dataclass(slots=True)
@@ -155,18 +154,6 @@ class RaftLog:
                 break
         return layout
 
-    def index_before(self, index: int, *, count: int, size_bytes: int) -> int:
-        """Return the index that is `count` entries or about `size_bytes` before another, whichever is nearer."""
-        oldest = max(0, index - count)
-        later_files = wal_files_after(self._names, index)[1:]
-        for name in reversed([name for name in self._names if name not in later_files]):
-            items = (item for fragment in self._read_fragments(name) for item in fragment.items)
-            for run in reversed([item for item in items if isinstance(item, _Run) and item.first <= index]):
-                size_bytes -= run.size_bytes
-                if size_bytes <= 0 or run.first - 1 <= oldest:
-                    return max(oldest, run.first - 1)
-        return oldest
-
     def entries(self, section: WalSection, *, after: int, up_to: int) -> Iterator[RaftEntry]:
         for run in section.runs:
             if run.last <= after or run.first > up_to:
@@ -249,9 +236,7 @@ def _scan_fragment(raw: WalBytes, cursor: WalCursor, name: str) -> tuple[_Fragme
 
     def finish_run() -> None:
         if run is not None:
-            fragment.items.append(
-                replace(run, last=last, has_requests=has_requests, size_bytes=offset - run.cursor.offset)
-            )
+            fragment.items.append(replace(run, last=last, has_requests=has_requests))
 
     offset, checksum = cursor
     try:

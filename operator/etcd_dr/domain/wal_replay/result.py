@@ -34,6 +34,11 @@ class WalReplay:
         damage: Why the last transaction of the member's database is unusable, or an empty string.
         obstacle: Why the WAL was not replayed to its end, or an empty string.
         can_be_retried: Whether the obstacle is on this machine, such as a missing program or key, and not in the files.
+        repaired_values: The number of damaged values in the base that were restored from the WAL.
+        uncertain_writes: An upper bound on the replayed writes that the member may have accepted, but the etcd of the
+            replay has denied.
+        version_risk: How the result may differ because another etcd version has replayed the WAL, or an empty string.
+        doubts: A sentence for each kind of damage that the files can neither prove nor rule out.
     """
 
     wal: WalPosition
@@ -45,6 +50,14 @@ class WalReplay:
     damage: str = ""
     obstacle: str = ""
     can_be_retried: bool = False
+    repaired_values: int = 0
+    uncertain_writes: int = 0
+    version_risk: str = ""
+    doubts: tuple[str, ...] = ()
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        return (*self.doubts, self.version_risk) if self.version_risk else self.doubts
 
     @property
     def applied_index(self) -> int:
@@ -57,7 +70,7 @@ class WalReplay:
 
     @property
     def is_database_alone(self) -> bool:
-        return self.base is BaseState.DATABASE and not self.added_revisions
+        return self.base is BaseState.DATABASE and not self.added_revisions and not self.repaired_values
 
     @property
     def origin(self) -> str:
@@ -65,8 +78,6 @@ class WalReplay:
         if self.base is BaseState.EMPTY:
             return "the WAL alone"
         base = f"{self.base.value} {self.snapshot_id}".strip()
-        return (
-            f"{base} and {format_count(self.added_revisions, 'later revision')} from the WAL"
-            if self.added_revisions
-            else base
-        )
+        counts = ((self.repaired_values, "repaired value"), (self.added_revisions, "later revision"))
+        additions = " and ".join(format_count(count, noun) for count, noun in counts if count)
+        return f"{base} and {additions} from the WAL" if additions else base

@@ -78,9 +78,10 @@ def open_newest_database(
 
 
 def describe_replay(replay: WalReplay) -> Iterator[str]:
-    """Yield a warning for each kind of damage, and for the writes that the result lacks."""
+    """Yield a warning for each kind of damage or doubt, and for the writes that the result lacks."""
     if replay.damage:
         yield f"{replay.damage}. The data was rebuilt from {replay.origin}"
+    yield from replay.warnings
     if replay.remaining_writes:
         writes = format_count(replay.remaining_writes, "write")
         yield f"the result lacks up to {writes} from the WAL: {replay.obstacle}"

@@ -10,7 +10,7 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.transfer import read_plain
-from etcd_dr.workflows.wal_replay.member_state import StoredBase
+from etcd_dr.workflows.wal_replay.inputs import StoredBase
 
 
 def stored_bases(
@@ -34,7 +34,9 @@ def stored_bases(
             )
 
     return [
-        StoredBase(str(snapshot.id), index, partial(download, snapshot), is_same_history(snapshot))
+        StoredBase(
+            str(snapshot.id), index, partial(download, snapshot), is_same_history(snapshot), snapshot.summary.revision
+        )
         for snapshot in sorted(snapshots, key=lambda snapshot: snapshot.order, reverse=True)
         if (index := snapshot.manifest.database.consistent_index) and not snapshot.is_damaged
     ]

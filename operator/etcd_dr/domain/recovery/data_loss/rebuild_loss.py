@@ -18,6 +18,7 @@ from etcd_dr.domain.text import format_count
 from etcd_dr.hints import problem_summary
 
 _UNDETECTABLE = "a write that never reached the disk cannot be detected"
+_OTHER_VERSION = "including those that the etcd version of the replay may have denied"
 
 
 def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: LaterWrites) -> Loss:
@@ -36,6 +37,9 @@ def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: Late
     holder = max(members, key=lambda member: _count_remaining_writes(member, survivor))
     count = _count_remaining_writes(holder, survivor)
     remaining = _describe_remaining_writes(holder, count) if count else ""
+    if survivor.replay is not None and (uncertain := survivor.replay.uncertain_writes):
+        count += uncertain
+        remaining = f"up to {format_count(count, 'write')} in the WAL ({_OTHER_VERSION})"
     intact = [m for m in members if m.is_voter and m.readable_wal is not None and not m.readable_wal.problem]
     if len(intact) <= voter_count - quorum_size(voter_count) or not intact:
         return Loss(text=_describe_unknown_loss(members, remaining))

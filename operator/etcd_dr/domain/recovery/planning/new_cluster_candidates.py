@@ -280,6 +280,7 @@ def _candidate_from_member(
         describe_unreadable_stores(situation.catalog.value),
         situation.assessment.comparison.problems,
         (replay_problem(member),),
+        member.replay.warnings if member.replay is not None else (),
     )
     replay = member.replay
     origin = f"the data is built from {replay.origin}" if replay is not None and not replay.is_database_alone else ""

@@ -112,12 +112,14 @@ def start_candidate(assessment: Assessment, rates: RestoreRates) -> Candidate:
             actions.append(f"start {_join_names(added)} for the first time to join the cluster")
         summary = ", and ".join(actions)
     start_etcd = assessment.platform.advice.start_etcd
+    doubts = tuple(f"on {m.name}, {doubt}" for m in members if m.replay is not None for doubt in m.replay.doubts)
     return Candidate(
         **terms.candidate_fields(),
         method=RecoveryMethod.START,
         target=",".join(m.name for m in members),
         summary=summary,
-        reasons=(*(m.evidence[-1] for m in members if m.evidence), *([history] if history else [])),
+        warnings=doubts,
+        reasons=(*doubts, *(m.evidence[-1] for m in members if m.evidence), *([history] if history else [])),
         loss=_COMPACTION_LOSS if _has_reached_quota(assessment, members) else NO_LOSS,
         expected_seconds=rates.serve_seconds(keys=None),
         effects=(
