@@ -51,6 +51,7 @@ _CURRENT_STATE = "the current state of the cluster, or null if a recovery is unf
 
 KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
     "<snapshot>": {
+        "current_at": "the last time at which the data is known to have had every acknowledged write, or null if unknown",
         "level": (
             VerificationLevel,
             "the highest verification level that passed, or null if the snapshot is unverified or damaged",

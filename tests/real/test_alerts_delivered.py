@@ -179,7 +179,7 @@ def test_alerts_are_delivered_when_they_fire_and_when_they_resolve(
     stale = monitoring.received_alerts("EtcdDRSnapshotStaleCritical")[0]
     assert stale["labels"]["cluster"] == "prod"
     assert stale["labels"]["severity"] == "critical"
-    assert "The snapshot was taken 4d" in stale["annotations"]["description"]
+    assert "last known to be current 4d" in stale["annotations"]["description"]
     assert stale["annotations"]["runbook_command"].endswith(" runbooks/snapshots")
     assert "s3cr3t" not in monitoring.operator.log_file.read_text() + monitoring.operator.get("/metrics")
     assert monitoring.operator.stop() == 0

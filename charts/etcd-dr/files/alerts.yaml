@@ -49,8 +49,8 @@ groups:
         annotations:
           summary: Newest verified snapshot of etcd cluster {{ $cluster }} is too old.
           description: >-
-            The snapshot was taken {{ $duration }} ago, and a restore from it would lose all later writes. For the cause
-            and the next step, run {{ $status }}.
+            Its data was last known to be current {{ $duration }} ago, and a restore from it would lose all later writes.
+            For the cause and the next step, run {{ $status }}.
           runbook_command: etcd-dr docs runbooks/snapshots
       # When the newest verified snapshot has been older than 3 schedule intervals for 15 minutes
       - alert: EtcdDRSnapshotStaleCritical
@@ -63,8 +63,8 @@ groups:
         annotations:
           summary: Newest verified snapshot of etcd cluster {{ $cluster }} is critically old.
           description: >-
-            The snapshot was taken {{ $duration }} ago, and a restore from it would lose all later writes. For the cause
-            and the next step, run {{ $status }}.
+            Its data was last known to be current {{ $duration }} ago, and a restore from it would lose all later writes.
+            For the cause and the next step, run {{ $status }}.
           runbook_command: etcd-dr docs runbooks/snapshots
       # When snapshots are scheduled, but there has been no verified snapshot for 30 minutes
       - alert: EtcdDRSnapshotNeverSucceeded

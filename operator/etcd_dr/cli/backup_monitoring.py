@@ -41,6 +41,7 @@ from etcd_dr.domain.external_backups.ledger import BadFile
 from etcd_dr.domain.external_backups.scan_plan import NATIVE_SNAPSHOTS, ListedBackupFile, NameGroup
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.layout import DEFAULT_CLUSTER_NAME
+from etcd_dr.domain.snapshots.data_age import format_data_age
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.summary import TIME_LABEL
 from etcd_dr.domain.text import escape_unprintable, format_count, format_duration, format_size, singular_or_plural
@@ -328,15 +329,15 @@ def _max_rows(report: ExternalBackupReport, location: _BackupLocation) -> int:
 
 def _file_row(file: Snapshot | BadFile, now: datetime) -> tuple[Cell, ...]:
     taken = f"{file.taken_at:%Y-%m-%d %H:%M}"
-    age = format_table_age(file.taken_at, now=now)
     if isinstance(file, BadFile):
+        age = format_table_age(file.taken_at, now=now)
         return taken, age, "", "", "", (file.fault, "doubtful" if file.may_be_good else "bad"), file.name
     database = file.manifest.database
     external_file = file.summary.external_file
     name = external_file.name if external_file is not None else str(file.id)
     return (
         taken,
-        age,
+        format_data_age(file, now=now),
         database.revision,
         database.live_keys,
         format_size(database.size_bytes),
