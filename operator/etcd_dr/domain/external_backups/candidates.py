@@ -146,8 +146,10 @@ class ExaminedBackup:
     def is_later_than(self, other: ExaminedBackup) -> bool:
         if self.data_time is not None and other.data_time is not None:
             return self.data_time - other.data_time > _CLOCK_SKEW
-        was_written_earlier = other.candidate.modified_at - self.candidate.modified_at > COPY_DURATION
-        return self.taken_at - other.taken_at > COPY_DURATION and not was_written_earlier
+        written_later_by = self.candidate.modified_at - other.candidate.modified_at
+        if self.data_time is None and self.candidate.named_at is None and written_later_by <= COPY_DURATION:
+            return False  # Both may have been copied together.
+        return self.taken_at - other.taken_at > COPY_DURATION and written_later_by >= -COPY_DURATION
 
     def is_of_same_cluster(self, other: ExaminedBackup) -> bool:
         """One job saves one cluster, even if all of its machines were replaced between two backups."""

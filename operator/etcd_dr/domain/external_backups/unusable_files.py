@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from posixpath import basename
 
 from etcd_dr.domain.backup_names import series_key
-from etcd_dr.domain.external_backups.candidates import COPY_DURATION, BackupCandidate, ExaminedBackup
+from etcd_dr.domain.external_backups.candidates import BackupCandidate, ExaminedBackup
 from etcd_dr.domain.external_backups.classification import (
     NameMatch,
     has_unrelated_extension,
@@ -80,5 +80,5 @@ class UnusableFile:
     def may_be_newer_than(self, chosen: ExaminedBackup) -> bool:
         if self.revision is None:
             return not self.candidate.precedes(chosen)
-        is_later = self.candidate.taken_at - chosen.taken_at > COPY_DURATION and not self.candidate.precedes(chosen)
-        return self.revision > chosen.revision or (self.revision < chosen.revision and is_later)
+        damaged = ExaminedBackup(self.name, self.candidate, self.revision, frozenset(), None)
+        return self.revision != chosen.revision and not chosen.supersedes(damaged)
