@@ -10,6 +10,7 @@ from dataclasses import replace
 from random import Random
 
 from power_cuts.disks import DATABASE, PAGE_BYTES, Disk, File, iter_frames, names_of, newest_meta_page, transaction_id
+from power_cuts.states import read_stored_state
 
 Fault = Callable[[Disk, Sequence[Disk], Random], None]
 _SECTOR_BYTES = 512
@@ -51,6 +52,23 @@ def _tear_meta_page(disk: Disk, earlier: Sequence[Disk], random: Random) -> None
 def _zero_pages(disk: Disk, earlier: Sequence[Disk], random: Random) -> None:
     offset = random.randrange(len(disk[DATABASE].data) // PAGE_BYTES) * PAGE_BYTES
     disk[DATABASE] = disk[DATABASE].overwritten(offset, bytes(random.choice([1, 1, 8]) * PAGE_BYTES))
+
+
+def _zero_page_in_value(*, among_oldest: int | None) -> Fault:
+    """Return a fault that zeroes a page inside a current value, and leaves the structure of the database intact."""
+
+    def zero(disk: Disk, earlier: Sequence[Disk], random: Random) -> None:
+        database = disk[DATABASE]
+        records = read_stored_state(database.slice(0, database.size)).keys.values()
+        large = sorted((r.mod_revision, r.value) for r in records if len(r.value) >= 2 * PAGE_BYTES)
+        _, value = random.choice(large[:among_oldest])
+        offset = random.randrange(len(value) - 2 * PAGE_BYTES + 1)
+        start = -1
+        while (start := database.data.find(value, start + 1)) >= 0:  # Free pages can have copies.
+            page = (start + offset) // PAGE_BYTES + 1
+            disk[DATABASE] = disk[DATABASE].overwritten(page * PAGE_BYTES, bytes(PAGE_BYTES))
+
+    return zero
 
 
 def _zero_database(disk: Disk, earlier: Sequence[Disk], random: Random) -> None:
@@ -135,6 +153,8 @@ DATABASE_FAULTS: dict[str, Fault] = {
     "db-torn-several-transactions": _tear_database(transactions=[2, 3, 6], keeps_contents=True),
     "db-torn-meta-page": _tear_meta_page,
     "db-zeroed-pages": _zero_pages,
+    "db-zeroed-value": _zero_page_in_value(among_oldest=None),
+    "db-zeroed-old-value": _zero_page_in_value(among_oldest=4),
     "db-zeroed": _zero_database,
     "db-truncated": _truncate_database,
     "db-reverted": _revert_database,

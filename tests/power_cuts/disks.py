@@ -8,11 +8,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from real.peers.local_cluster import EtcdProcess
 from robustness.database import protobuf_fields
 
 DATABASE = "snap/db"
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 _ENTRY_RECORD = 2
+_STATE_RECORD = 3
 
 
 @dataclass(frozen=True)
@@ -52,23 +54,37 @@ class File:
 
 
 Disk = dict[str, File]
-"""The files of a member, by their path in the `member` directory."""
+"""The files of a member, by their default path in the `member` directory."""
 
 
-def read_disk(data_dir: Path) -> Disk:
-    member = data_dir / "member"
-    paths = [*member.glob(DATABASE), *member.glob("snap/*.snap"), *member.glob("wal/*.wal")]
-    return {str(path.relative_to(member)): File.read(path) for path in sorted(paths)}
+def wal_directory(member: EtcdProcess) -> Path:
+    flags = dict(flag.partition("=")[::2] for flag in member.settings.flags)
+    return Path(flags.get("--wal-dir", member.data_dir / "member/wal"))
 
 
-def write_disk(disk: Disk, data_dir: Path) -> None:
+def _directories(member: EtcdProcess) -> dict[str, Path]:
+    return {"snap": member.data_dir / "member/snap", "wal": wal_directory(member)}
+
+
+def read_disk(member: EtcdProcess) -> Disk:
+    disk = {}
+    for prefix, directory in _directories(member).items():
+        for path in sorted(directory.glob("*")):
+            if path.name == "db" or path.suffix in (".snap", ".wal"):
+                disk[f"{prefix}/{path.name}"] = File.read(path)
+    return disk
+
+
+def write_disk(disk: Disk, member: EtcdProcess) -> None:
     """Replace a member's files. The directories are kept, because etcd-dr uses their creation time."""
-    for directory in (data_dir / "member/snap", data_dir / "member/wal"):
+    directories = _directories(member)
+    for directory in directories.values():
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         for path in directory.iterdir():
             path.unlink()
     for name, file in disk.items():
-        file.write(data_dir / "member" / name)
+        prefix, _, file_name = name.partition("/")
+        file.write(directories[prefix] / file_name)
 
 
 def without_preallocation(disk: Disk) -> Disk:
@@ -91,13 +107,14 @@ def newest_meta_page(database: File) -> int:
 
 @dataclass(frozen=True)
 class Frame:
-    """A record of a WAL file. `term` and `index` are 0 unless it is a Raft entry."""
+    """A record of a WAL file. `term` and `index` are 0 unless it is an entry, and `commit` unless it is a hard state."""
 
     name: str
     start: int
     end: int
     term: int
     index: int
+    commit: int
 
 
 def iter_frames(disk: Disk) -> Iterator[Frame]:
@@ -111,5 +128,6 @@ def iter_frames(disk: Disk) -> Iterator[Frame]:
             end = start + 8 + length + (header >> 56 & 7)
             record = dict(protobuf_fields(file.slice(start + 8, start + 8 + length)))
             entry = dict(protobuf_fields(record[3])) if record[1] == _ENTRY_RECORD else {}
-            yield Frame(name, start, end, entry.get(2, 0), entry.get(3, 0))
+            hard_state = dict(protobuf_fields(record[3])) if record[1] == _STATE_RECORD else {}
+            yield Frame(name, start, end, entry.get(2, 0), entry.get(3, 0), hard_state.get(3, 0))
             start = end

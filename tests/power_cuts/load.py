@@ -7,7 +7,11 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any
 
+import pytest
+from grpc import StatusCode
+
 from etcd_dr.errors import EtcdError
+from power_cuts.bursts import BurstClient
 from power_cuts.states import KeyValue, State, read_served_state
 from real.peers.local_cluster import EtcdGateway, is_transient_error, revision_of, to_base64
 from real.snapshot_harness import compact_with_retries
@@ -16,15 +20,23 @@ _KEYS = [b"/data/%d/%d" % (group, number) for group in range(8) for number in ra
 _VALUE_SIZES = (0, 8, 40, 40, 200, 200, 700, 700, 5000, 13_000)
 _LEASE_SECONDS = 86_400
 _PADDING_BYTES = 1_400_000
+_DOCUMENT_BYTES = 20_000
+_PUTS_PER_TRANSACTION = 125
+_LOCK = b"/locks/leader"
+_UNKNOWN_LEASE = 1
 
 
 @dataclass(frozen=True)
 class Acknowledgment:
-    """`index` is the Raft index of the request, or 0 if it predates a restore."""
+    """`index` is the Raft index of the request, or 0 if it predates a restore.
+
+    `has_values` is false if the request keeps a stored value, so that its entry lacks the bytes.
+    """
 
     state: State
     index: int
     is_write: bool
+    has_values: bool = True
 
 
 class Load:
@@ -34,10 +46,15 @@ class Load:
         self.record = [Acknowledgment(State(), 0, is_write=False)]
         self._random = random
         self._compacted_revision = 0
+        self._last_update: Mapping[str, Any] | None = None
 
     @property
     def state(self) -> State:
         return self.record[-1].state
+
+    def find(self, state: State) -> int | None:
+        """Return the position of the last acknowledgment after which the cluster had this state."""
+        return next((n for n in reversed(range(len(self.record))) if self.record[n].state == state), None)
 
     def forget_indexes(self) -> None:
         self.record = [replace(acknowledgment, index=0) for acknowledgment in self.record]
@@ -46,11 +63,16 @@ class Load:
         weights = {
             self.put: 30,
             self._update: 25,
-            self._fail_update: 10,
+            self._put_same_value: 5,
+            self._keep_value: 2,
+            self._put_with_unknown_lease: 2,
+            self._fail_update: 6,
+            self._repeat_update: 4,
+            self.fail_create: 8,
             self._write_several: 8,
             self._delete: 8,
             self._delete_group: 1,
-            self._grant: 6,
+            self.grant: 6,
             self._revoke: 4,
             self._compact: 2,
         }
@@ -68,11 +90,73 @@ class Load:
         request = _conditional(_KEYS[0], self.state.revision + 1, {_KEYS[0]: self._random.randbytes(_PADDING_BYTES)})
         self._send(gateway, "/v3/kv/txn", request, self.state)
 
+    def write_documents(self, gateway: EtcdGateway) -> None:
+        """Write values of several pages that no later request changes."""
+        for _ in range(2):
+            key = b"/documents/%d" % self.state.revision
+            value = self._random.randbytes(_DOCUMENT_BYTES)
+            self._send(gateway, "/v3/kv/put", _put(key, value), self._after({key: value}))
+
+    def write_records(self, gateway: EtcdGateway, count: int) -> None:
+        """Write at least this many small keys, which no compaction removes."""
+        for _ in range(0, count, _PUTS_PER_TRANSACTION):
+            keys = [b"/records/%d/%d" % (self.state.revision, number) for number in range(_PUTS_PER_TRANSACTION)]
+            values = {key: self._random.randbytes(16) for key in keys}
+            self._send(gateway, "/v3/kv/txn", _conditional(keys[0], 0, values), self._after(values))
+
+    def take_lock(self, gateway: EtcdGateway) -> None:
+        values = {_LOCK: b"holder-a"}
+        self._send(gateway, "/v3/kv/txn", _conditional(_LOCK, 0, values), self._after(values))
+
+    def contend_for_lock(self, client: BurstClient, *, attempts: int) -> None:
+        assert client.create_unless_exists(_LOCK, b"holder-b", times=attempts) == {StatusCode.OK: attempts}
+
+    def put_as_user(self, client: BurstClient, key: bytes, *, root: BurstClient) -> None:
+        value = self._new_value()
+        assert client.put(key, value) == {StatusCode.OK: 1}
+        self.record.append(Acknowledgment(self._after({key: value}), root.read_raft_index(), is_write=True))
+
+    def send_rejected(self, client: BurstClient, code: StatusCode, *, times: int) -> None:
+        """Try to overwrite a stored value. etcd logs each request, and rejects it when it applies the entry."""
+        key = self._existing_key()
+        assert client.put(key, self._similar_value(key), times=times) == {code: times}
+
+    def fail_create(self, gateway: EtcdGateway) -> None:
+        """Send "create unless it exists" for a key that exists."""
+        key = self._existing_key()
+        if key in self.state.keys:
+            self._send(gateway, "/v3/kv/txn", _conditional(key, 0, {key: self._similar_value(key)}), self.state)
+
+    def _put_same_value(self, gateway: EtcdGateway) -> None:
+        key = self._existing_key()
+        value = self._stored_value(key)
+        self._send(gateway, "/v3/kv/put", _put(key, value), self._after({key: value}))
+
+    def _keep_value(self, gateway: EtcdGateway) -> None:
+        """Add a revision whose value is not in its request."""
+        key = self._existing_key()
+        if key in self.state.keys:
+            request = {"key": to_base64(key), "ignore_value": True}
+            self._send(gateway, "/v3/kv/put", request, self._after({key: self._stored_value(key)}))
+
+    def _put_with_unknown_lease(self, gateway: EtcdGateway) -> None:
+        key = self._existing_key()
+        with pytest.raises(EtcdError, match="lease not found"):
+            gateway.call_with_retries("/v3/kv/put", _put(key, self._similar_value(key), _UNKNOWN_LEASE))
+
     def _update(self, gateway: EtcdGateway) -> None:
         """Create or update a key as kube-apiserver does."""
         key = self._random.choice(_KEYS)
         values = {key: self._new_value()}
-        self._send(gateway, "/v3/kv/txn", _conditional(key, self._mod_revision(key), values), self._after(values))
+        request = _conditional(key, self._mod_revision(key), values)
+        if key in self.state.keys:
+            self._last_update = request
+        self._send(gateway, "/v3/kv/txn", request, self._after(values))
+
+    def _repeat_update(self, gateway: EtcdGateway) -> None:
+        """Send an update again, as a client does if it has missed the response. Its condition no longer holds."""
+        if self._last_update is not None:
+            self._send(gateway, "/v3/kv/txn", self._last_update, self.state)
 
     def _fail_update(self, gateway: EtcdGateway) -> None:
         key = self._random.choice(_KEYS)
@@ -96,7 +180,7 @@ class Load:
         deleted = [key for key in _KEYS if key.startswith(prefix)]
         self._send(gateway, "/v3/kv/deleterange", request, self._after({}, deleted=deleted))
 
-    def _grant(self, gateway: EtcdGateway) -> None:
+    def grant(self, gateway: EtcdGateway) -> None:
         lease = self._random.getrandbits(62)
         expected = replace(self.state, leases=self.state.leases | {lease})
         self._send(gateway, "/v3/lease/grant", {"ID": str(lease), "TTL": _LEASE_SECONDS}, expected)
@@ -116,6 +200,18 @@ class Load:
 
     def _new_value(self) -> bytes:
         return self._random.randbytes(self._random.choice(_VALUE_SIZES))
+
+    def _existing_key(self) -> bytes:
+        """Return one of the changing keys, and prefer those that exist."""
+        return self._random.choice([key for key in _KEYS if key in self.state.keys] or _KEYS)
+
+    def _stored_value(self, key: bytes) -> bytes:
+        return self.state.keys[key].value if key in self.state.keys else b""
+
+    def _similar_value(self, key: bytes) -> bytes:
+        """Return the stored value, or another value of the same size."""
+        stored = self._stored_value(key)
+        return self._random.choice([stored, self._random.randbytes(len(stored))])
 
     def _mod_revision(self, key: bytes) -> int:
         return self.state.keys[key].mod_revision if key in self.state.keys else 0
@@ -139,7 +235,8 @@ class Load:
                 if read_served_state(gateway) == expected:  # An election has interrupted only the response.
                     break
         index = int(gateway.call_with_retries("/v3/maintenance/status", {})["raftIndex"])
-        self.record.append(Acknowledgment(expected, index, is_write=expected.revision > self.state.revision))
+        is_write = expected.revision > self.state.revision
+        self.record.append(Acknowledgment(expected, index, is_write, has_values="ignore_value" not in request))
 
 
 def _put(key: bytes, value: bytes, lease: int = 0) -> dict[str, str]:

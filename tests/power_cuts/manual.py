@@ -1,60 +1,102 @@
-"""Tries the manual procedures from public reports on each member, to find needless losses and refusals."""
+"""Tries what a user can do without etcd-dr: start etcd, or follow the manual procedures from public reports."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 from etcd_dr.errors import EtcdError
+from fakes.polling import poll_until
 from power_cuts.disks import DATABASE, PAGE_BYTES, Disk, newest_meta_page, write_disk
 from power_cuts.histories import History
-from power_cuts.oracle import Remains, find_in_record
+from power_cuts.oracle import match_state
+from power_cuts.remains import Remains
 from power_cuts.states import State, read_served_state
 from real.peers.local_cluster import EtcdProcess
 
-_START_SECONDS = 5.0
+START_SECONDS = 10.0
+_QUICK_ELECTION = ("--heartbeat-interval=10", "--election-timeout=50")
 
 
-def find_better_procedure(history: History, disks: Mapping[str, Disk], *, revision: int) -> str:
-    """Describe a procedure that yields a real state after a revision, or return an empty string."""
-    remains = Remains.of(history, disks)
-    next_write = next((a for a in history.load.record if a.state.revision > revision), None)
-    if next_write is None:
+def find_better_procedure(history: History, disks: Mapping[str, Disk], remains: Remains, *, position: int) -> str:
+    """Describe a procedure that keeps more than a position in the record, or return an empty string.
+
+    A state with wrong values is better than nothing, but cannot be compared with an older, correct state.
+    """
+    record = history.load.record
+    promising = [name for name in disks if remains.last_traces[name] > record[position].index]
+    if position == len(record) - 1 or not promising:
         return ""
-    for name, disk in disks.items():
-        has_next_write = next_write.index in remains.indexes[name] or name in remains.intact_databases
-        if not disk or (revision > 1 and not has_next_write):
-            continue
-        for procedure, files in _procedures(disk):
-            state = _force_new_cluster(history.cluster.member(name), files)
-            if state is not None and state.revision > revision and find_in_record(history, state) is not None:
-                return f"{procedure} on {name} reaches revision {state.revision} instead of {revision}"
+    for procedure, state in _try_procedures(history, disks, promising):
+        match = match_state(history, state)
+        if match is not None and match.position > position and not (match.wrong_keys and position):
+            return f"{procedure} reaches request {match.position} instead of {position}"
     return ""
 
 
-def _procedures(disk: Disk) -> Iterator[tuple[str, Disk]]:
+def _try_procedures(
+    history: History, disks: Mapping[str, Disk], promising: Sequence[str]
+) -> Iterator[tuple[str, State]]:
+    for state in _start_on(history, {name: disk for name, disk in disks.items() if disk}, size=len(disks)):
+        yield "starting etcd", state
+    for name in promising:
+        for edit, disk in _edits(disks[name]):
+            for state in _start_on(history, {name: disk}, size=1, flags=("--force-new-cluster",)):
+                yield f"--force-new-cluster on {name} with {edit}", state
+            if (
+                len(disks) == 1 and disk != disks[name]
+            ):  # A plain start also applies the entries after the commit index.
+                for state in _start_on(history, {name: disk}, size=1):
+                    yield f"starting etcd with {edit}", state
+
+
+def _edits(disk: Disk) -> Iterator[tuple[str, Disk]]:
     without_snapshots = {name: file for name, file in disk.items() if not name.endswith(".snap")}
-    yield "--force-new-cluster", disk
+    yield "its files", disk
     if without_snapshots != disk:
-        yield "removing the .snap files", without_snapshots
+        yield "no .snap files", without_snapshots
     if DATABASE in disk:
         database = disk[DATABASE].overwritten(newest_meta_page(disk[DATABASE]) * PAGE_BYTES, bytes(PAGE_BYTES))
         yield "the other meta page", disk | {DATABASE: database}
-        yield "removing the database", {name: file for name, file in without_snapshots.items() if name != DATABASE}
+        yield "no database", {name: file for name, file in without_snapshots.items() if name != DATABASE}
 
 
-def _force_new_cluster(member: EtcdProcess, disk: Disk) -> State | None:
-    settings = member.settings
-    write_disk(disk, member.data_dir)
-    quick_election = ("--heartbeat-interval=10", "--election-timeout=50")
-    member.settings = replace(settings, flags=(*settings.flags, "--force-new-cluster", *quick_election))
+def _start_on(history: History, disks: Mapping[str, Disk], *, size: int, flags: Sequence[str] = ()) -> list[State]:
+    members = [history.cluster.member(name) for name in disks]
+    original_settings = [member.settings for member in members]
     try:
-        member.start()
-        member.wait_until_healthy(deadline_seconds=_START_SECONDS)
-        with member.gateway() as gateway:
-            return read_served_state(gateway)
-    except EtcdError:
-        return None
+        for member in members:
+            write_disk(disks[member.name], member)
+            timing = _QUICK_ELECTION if size == 1 else ()
+            member.settings = replace(member.settings, flags=(*member.settings.flags, *flags, *timing))
+        return start_members(members, size=size)
     finally:
-        member.kill()
-        member.settings = settings
+        for member, settings in zip(members, original_settings, strict=True):
+            member.kill()
+            member.settings = settings
+
+
+def start_members(members: Sequence[EtcdProcess], *, size: int) -> list[State]:
+    """Start etcd as a supervisor would, and return the states that the members serve if they have quorum."""
+    for member in members:
+        member.start()
+
+    def is_settled() -> bool:
+        running = [member for member in members if member.exit_status is None]
+        return len(running) <= size // 2 or all(member.is_healthy() for member in running)
+
+    deadline = time.monotonic() + START_SECONDS
+    poll_until(is_settled, lambda has_settled: has_settled or time.monotonic() > deadline, interval_seconds=0.05)
+    return read_serving_members(members, size=size)
+
+
+def read_serving_members(members: Sequence[EtcdProcess], *, size: int) -> list[State]:
+    running = [member for member in members if member.is_running]
+    states = []
+    for member in running if len(running) > size // 2 else ():
+        with member.gateway() as gateway, suppress(EtcdError):
+            if gateway.is_healthy():
+                states.append(read_served_state(gateway))
+    return states

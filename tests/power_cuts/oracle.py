@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from itertools import pairwise
 
 from etcd_dr.domain.recovery.candidate import Candidate
 from etcd_dr.domain.recovery.data_loss.losses import Loss
-from power_cuts.disks import DATABASE, Disk, Frame
 from power_cuts.histories import History
 from power_cuts.load import Acknowledgment
-from power_cuts.states import State, read_stored_state
+from power_cuts.remains import Remains
+from power_cuts.states import KeyValue, State
 
 
 class Outcome(StrEnum):
@@ -21,74 +20,86 @@ class Outcome(StrEnum):
     STATED_LOSS = "stated loss"
     UNKNOWN_LOSS = "unknown loss"
     TRACELESS_LOSS = "loss without a trace on any disk"
-    UNVERIFIABLE_VALUE = "wrong value, named or undetectable"
+    WRONG_VALUE = "wrong value"
     NO_METHOD = "no method available"
 
 
 @dataclass(frozen=True)
-class Remains:
-    """What the damaged files still show.
+class Match:
+    """A state equals the one at a position in the record, except for the contents of the values of `wrong_keys`."""
 
-    Attributes:
-        indexes: For each member, the indexes of the committed entries that can be read and verified.
-        damaged_ends: The members whose WAL is missing, or visibly damaged after its last intact record.
-        intact_databases: The members whose database is unchanged.
-        stored_revision: The highest revision in those databases and in the store.
+    position: int
+    wrong_keys: tuple[bytes, ...] = ()
+
+
+NOTHING = Match(0)
+"""What a refusal keeps."""
+
+
+def match_state(history: History, state: State) -> Match | None:
+    """Return None if the cluster never had the state, whatever the contents of its values."""
+    expected = next((a.state.keys for a in history.load.record if a.state.revision == state.revision), {})
+    repaired = {
+        key: stored._replace(value=expected[key].value)
+        for key, stored in state.keys.items()
+        if key in expected and stored.value != expected[key].value
+    }
+    position = history.load.find(replace(state, keys={**state.keys, **repaired}))
+    return None if position is None else Match(position, tuple(repaired))
+
+
+def require_real_state(history: History, state: State) -> Match:
+    match = match_state(history, state)
+    assert match is not None, f"the cluster never had this state: {_describe_difference(history, state)}"
+    return match
+
+
+def find_readable_loss(history: History, remains: Remains, kept: Match, *, notice: str) -> str:
+    """Describe a write that the result lacks although it was still readable, or return an empty string.
+
+    If only the members' databases have a value and they disagree, it is enough that `notice` names the key.
     """
-
-    indexes: Mapping[str, frozenset[int]]
-    damaged_ends: frozenset[str]
-    intact_databases: frozenset[str]
-    stored_revision: int
-
-    @classmethod
-    def of(cls, history: History, disks: Mapping[str, Disk], *, has_snapshot: bool = False) -> Remains:
-        committed_terms: dict[int, int] = {}
-        for frames in history.frames.values():
-            for frame in frames:
-                committed_terms[frame.index] = max(frame.term, committed_terms.get(frame.index, 0))
-        indexes = {}
-        damaged_ends = set()
-        for name, disk in disks.items():
-            frames = history.frames[name]
-            intact = {frame for frame in frames if _is_unchanged(frame, history.disks[name], disk)}
-            # The checksum of a record continues the checksum of the previous record.
-            verifiable = [frame for previous, frame in pairwise(frames) if previous in intact and frame in intact]
-            indexes[name] = frozenset(f.index for f in verifiable if f.index and f.term == committed_terms[f.index])
-            last = next((frame for frame in reversed(frames) if frame in intact), None)
-            if last is None or any(disk[last.name].data[last.end :]):
-                damaged_ends.add(name)
-        databases = {n: disk[DATABASE] for n, disk in disks.items() if disk.get(DATABASE) == history.disks[n][DATABASE]}
-        revisions = [read_stored_state(file.slice(0, file.size)).revision for file in databases.values()]
-        stored_revision = max([history.snapshot_revision if has_snapshot else 0, *revisions])
-        return cls(indexes, frozenset(damaged_ends), frozenset(databases), stored_revision)
-
-    def has_in_wal(self, write: Acknowledgment) -> bool:
-        return any(write.index in indexes for indexes in self.indexes.values())
-
-
-def _is_unchanged(frame: Frame, original: Disk, damaged: Disk) -> bool:
-    expected = original[frame.name].slice(frame.start, frame.end)
-    return frame.name in damaged and damaged[frame.name].slice(frame.start, frame.end) == expected
-
-
-def find_in_record(history: History, state: State) -> int | None:
-    """Return the position of the last acknowledgment after which the cluster had this state."""
     record = history.load.record
-    return next((position for position in reversed(range(len(record))) if record[position].state == state), None)
+    for key in kept.wrong_keys:
+        stored = record[kept.position].state.keys[key]
+        if _has_value_in_wal(history, remains, stored):
+            return f"the value of {key.decode()} is wrong, but a WAL has the right one"
+        holders = [b.member for b in remains.bases if b.member and record[b.position].state.keys.get(key) == stored]
+        if holders and f" {key.decode()} (revision" not in notice:
+            return f"the value of {key.decode()} is wrong, but the database of {holders[0]} has the right one"
+    readable = remains.last_readable_position(record)
+    if readable > kept.position:
+        return f"the files reach request {readable} of {len(record) - 1}, but the result only {kept.position}"
+    return ""
 
 
-def check_result(history: History, remains: Remains, state: State, chosen: Candidate) -> Outcome:
-    """Assert that the cluster really had the state, and that the stated loss is not too low."""
+def has_lost_traces(history: History, remains: Remains, kept: Match) -> bool:
+    """Return whether any file has a lost write, even if it follows a gap or cannot be shown to be committed."""
+    record = history.load.record
+    right = record[kept.position].state.keys
+    copies = [record[base.position].state.keys for base in remains.bases]
+    for key in kept.wrong_keys:
+        if _has_value_in_wal(history, remains, right[key]) or any(copy.get(key) == right[key] for copy in copies):
+            return True
+    return any(_has_trace(remains, write) for write in _missing_writes(history, kept))
+
+
+def check_conversion(history: History, remains: Remains, kept: Match, warnings: Sequence[str]) -> Outcome:
+    """Assert that a conversion warns if it lacks a write of which the files have a trace."""
+    missing = _missing_writes(history, kept)
+    assert warnings or not any(_has_trace(remains, write) for write in missing), "writes are missing without a warning"
+    if kept.wrong_keys:
+        return Outcome.WRONG_VALUE
+    if kept.position == len(history.load.record) - 1:
+        return Outcome.NO_LOSS
+    return Outcome.UNKNOWN_LOSS if warnings else Outcome.TRACELESS_LOSS
+
+
+def check_stated_loss(history: History, remains: Remains, kept: Match, chosen: Candidate) -> Outcome:
+    """Assert that the stated loss is not too low."""
     loss = chosen.loss
-    position = find_in_record(history, state)
-    if position is None and _differs_only_in_unverifiable_values(history, remains, state, chosen):
-        return Outcome.UNVERIFIABLE_VALUE
-    assert position is not None, f"the cluster never had this state: {_describe_difference(history, state)}"
-    missing = [later for later in history.load.record[position + 1 :] if later.is_write]
-    readable = [
-        write for write in missing if remains.has_in_wal(write) or write.state.revision <= remains.stored_revision
-    ]
+    missing = _missing_writes(history, kept)
+    readable = [write for write in missing if _has_trace(remains, write)]
     facts = f'{len(missing)} writes are missing, {len(readable)} are readable, and the stated loss is "{loss.text}"'
 
     readable_bound = _bound_on_readable_writes(loss)
@@ -103,7 +114,9 @@ def check_result(history: History, remains: Remains, state: State, chosen: Candi
     if at_least := re.search(r"at least ([\d,]+) revision", loss.text):
         assert _number(at_least) <= len(missing), f"the lower bound is too high: {facts}"
 
-    if position == len(history.load.record) - 1:
+    if kept.wrong_keys:
+        return Outcome.WRONG_VALUE
+    if kept.position == len(history.load.record) - 1:
         return Outcome.NO_LOSS
     if loss.revisions is not None and loss.revisions < len(missing):
         # Only a majority that has lost the ends of its WALs cleanly can justify this.
@@ -113,20 +126,17 @@ def check_result(history: History, remains: Remains, state: State, chosen: Candi
     return Outcome.STATED_LOSS if is_covered or loss.seconds else Outcome.UNKNOWN_LOSS
 
 
-def _differs_only_in_unverifiable_values(history: History, remains: Remains, state: State, chosen: Candidate) -> bool:
-    """Return whether only the contents of values are wrong, and no WAL has their writes or the user was told which."""
-    warning = "\n".join(chosen.because)
-    writes = {write.state.revision: write for write in history.load.record if write.is_write}
-    if state.revision not in writes:
-        return False
-    expected = writes[state.revision].state.keys
-    repaired = {
-        key: record._replace(value=expected[key].value)
-        for key, record in state.keys.items()
-        if key in expected
-        and (not remains.has_in_wal(writes[expected[key].mod_revision]) or f" {key.decode()} (revision" in warning)
-    }
-    return find_in_record(history, replace(state, keys={**state.keys, **repaired})) is not None
+def _missing_writes(history: History, kept: Match) -> list[Acknowledgment]:
+    return [later for later in history.load.record[kept.position + 1 :] if later.is_write]
+
+
+def _has_value_in_wal(history: History, remains: Remains, stored: KeyValue) -> bool:
+    write = next(a for a in history.load.record if a.state.revision == stored.mod_revision)
+    return write.has_values and remains.has_in_wal(write)
+
+
+def _has_trace(remains: Remains, write: Acknowledgment) -> bool:
+    return remains.has_in_wal(write) or write.state.revision <= remains.stored_revision
 
 
 def _bound_on_readable_writes(loss: Loss) -> int | None:

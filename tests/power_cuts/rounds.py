@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import shutil
-import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
+from enum import StrEnum
+from pathlib import Path
 from random import Random
 
 from etcd_dr.adapters.context import CancellationSwitch
@@ -18,26 +19,43 @@ from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import AwaitCluster
-from etcd_dr.errors import Cancelled, EtcdError, StepFailed
+from etcd_dr.errors import Cancelled, StepFailed
 from etcd_dr.wiring.recovery_session import ConfiguredRecoverySession
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.recovery.drafting import plan_for_later
 from etcd_dr.workflows.recovery.execution.run import abort_recovery, run_plan
 from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.session import RecoverySession
-from fakes.polling import poll_until
-from power_cuts.damage import FAULTS, choose_faults
-from power_cuts.disks import Disk, names_of, read_disk, without_preallocation, write_disk
-from power_cuts.histories import HISTORIES, History
-from power_cuts.manual import find_better_procedure
-from power_cuts.oracle import Outcome, Remains, check_result
+from power_cuts.conversion import convert_data_directory
+from power_cuts.damage import DATABASE_FAULTS, FAULTS, choose_faults
+from power_cuts.disks import Disk, names_of, read_disk, wal_directory, without_preallocation, write_disk
+from power_cuts.histories import HISTORIES, Ending, History
+from power_cuts.manual import START_SECONDS, find_better_procedure, read_serving_members, start_members
+from power_cuts.oracle import (
+    NOTHING,
+    Match,
+    Outcome,
+    check_conversion,
+    check_stated_loss,
+    find_readable_loss,
+    has_lost_traces,
+    require_real_state,
+)
+from power_cuts.remains import Remains
 from power_cuts.states import State, read_served_state, read_stored_state
 from real.recovery_driver import AUTHOR
 from real.recovery_parts import LAYOUT
 
 _MAX_ATTEMPTS = 4
-_START_SECONDS = 10.0
 _COMPLETE_RECOVERY_EVERY = 10
+
+
+class Route(StrEnum):
+    """How the user gives the files to etcd-dr."""
+
+    NODES = "nodes"
+    DIRECTORY = "directory"
+    ARCHIVE = "archive"
 
 
 @dataclass(frozen=True)
@@ -54,41 +72,97 @@ class Round:
     faults: Mapping[str, tuple[str, ...]]
     has_snapshot: bool = False
     runs_to_end: bool = False
+    ending: Ending = Ending.KILLED
+    route: Route = Route.NODES
     seed: str = "1"
 
     @classmethod
     def generate(cls, history_name: str, number: int, *, seed: str) -> Round:
+        """The first two rounds of a history have no damage, and the third has a fault that etcd does not notice."""
         round_seed = f"{seed}/{number}"
         random = Random(round_seed)
         size, _ = HISTORIES[history_name]
         names = [f"m{position}" for position in range(1, size + 1)]
+        has_snapshot = random.random() < 0.5
+        if number <= len(Ending):
+            return cls({}, has_snapshot, ending=list(Ending)[number - 1], seed=round_seed)
         damaged = sorted(random.sample(names, min(size, random.choice([1, 2, 2, 3, 3, 3, 3]))))
         faults = {name: choose_faults(random, can_be_wiped=size > 1) for name in damaged}
-        return cls(faults, random.random() < 0.5, number % _COMPLETE_RECOVERY_EVERY == 0, round_seed)
+        if number == len(Ending) + 1:
+            faults = dict.fromkeys(damaged, ("db-zeroed-old-value",))
+        ending = Ending.STOPPED if random.random() < 0.15 else Ending.KILLED
+        runs_to_end = random.randrange(_COMPLETE_RECOVERY_EVERY) == 0
+        conversion_share = 0.7 if history_name == "moved-wal" else 0.15
+        if size == 1 and random.random() < conversion_share:
+            return cls(faults, ending=ending, route=random.choice([Route.DIRECTORY, Route.ARCHIVE]), seed=round_seed)
+        return cls(faults, has_snapshot, runs_to_end, ending, seed=round_seed)
+
+    @property
+    def damages_only_databases(self) -> bool:
+        return bool(self.faults) and all(set(faults) <= set(DATABASE_FAULTS) for faults in self.faults.values())
 
 
 @dataclass(frozen=True)
 class RoundResult:
-    """`better_procedure` describes a manual procedure that keeps more writes, if there is one."""
+    """The result of a round. It fails if it has any `complaints`.
+
+    Attributes:
+        method: None for a refusal or a conversion.
+        readable_loss: Describes a lost write that was still readable.
+        better_procedure: Describes a procedure without etcd-dr that keeps more.
+        false_alarm: Describes a wrong verdict on undamaged files.
+        has_lost_traces: Whether any file has a lost write, usable or not.
+    """
 
     outcome: Outcome
     method: RecoveryMethod | None
-    better_procedure: str
+    readable_loss: str = ""
+    better_procedure: str = ""
+    false_alarm: str = ""
+    has_lost_traces: bool = False
+
+    @property
+    def complaints(self) -> str:
+        return "; ".join(filter(None, (self.false_alarm, self.readable_loss, self.better_procedure)))
+
+
+@dataclass(frozen=True)
+class _Recovery:
+    """`kept` has the data of each member that serves, or of the file. `notice` is what the user had to confirm."""
+
+    outcome: Outcome
+    method: RecoveryMethod | None = None
+    kept: Sequence[Match] = (NOTHING,)
+    notice: str = ""
+    false_alarm: str = ""
 
 
 def play_round(history: History, choices: Round) -> RoundResult:
     disks = _damage(history, choices)
     _reset(history, disks, has_snapshot=choices.has_snapshot)
     print(choices)
+    remains = Remains.of(history, history.endings[choices.ending], disks, has_snapshot=choices.has_snapshot)
     try:
-        outcome, method, revision = _follow_advice(history, disks, choices)
+        if choices.route is Route.NODES:
+            recovery = _follow_advice(history, disks, remains, choices)
+        else:
+            recovery = _convert(history, remains, choices)
     finally:
         history.driver.stop_all()
-    return RoundResult(outcome, method, find_better_procedure(history, disks, revision=revision))
+    readable_losses = (find_readable_loss(history, remains, kept, notice=recovery.notice) for kept in recovery.kept)
+    position = min(kept.position for kept in recovery.kept)
+    return RoundResult(
+        recovery.outcome,
+        recovery.method,
+        readable_loss=next(filter(None, readable_losses), ""),
+        better_procedure=find_better_procedure(history, disks, remains, position=position),
+        false_alarm=recovery.false_alarm,
+        has_lost_traces=any(has_lost_traces(history, remains, kept) for kept in recovery.kept),
+    )
 
 
 def _damage(history: History, choices: Round) -> dict[str, Disk]:
-    disks = {name: dict(disk) for name, disk in history.disks.items()}
+    disks = {name: dict(disk) for name, disk in history.endings[choices.ending].disks.items()}
     for name, faults in choices.faults.items():
         for fault in faults:
             FAULTS[fault](disks[name], history.earlier_disks[name], Random(f"{choices.seed}/{name}/{fault}"))
@@ -98,12 +172,11 @@ def _damage(history: History, choices: Round) -> dict[str, Disk]:
 def _reset(history: History, disks: Mapping[str, Disk], *, has_snapshot: bool) -> None:
     driver = history.driver
     for member in history.cluster.members:
-        for original in driver.set_aside_directories(member.name)[:1]:
-            shutil.rmtree(member.data_dir, ignore_errors=True)
-            original.rename(member.data_dir)
-        for leftover in driver.set_aside_directories(member.name):
-            shutil.rmtree(leftover)
-        write_disk(disks[member.name], member.data_dir)
+        _move_back(member.data_dir)
+        _move_back(wal_directory(member))
+        write_disk(disks[member.name], member)
+        for name, file in history.leftover_wal.items():
+            file.write(member.data_dir / "member" / name)
         member.log.write_text("")
     driver.delete_local_state()
     shutil.rmtree(driver.directory / "nodes")
@@ -115,17 +188,34 @@ def _reset(history: History, disks: Mapping[str, Disk], *, has_snapshot: bool) -
         shutil.copytree(driver.directory / "recorded-store" / LAYOUT.prefix, store, dirs_exist_ok=True)
 
 
-def _follow_advice(
-    history: History, disks: Mapping[str, Disk], choices: Round
-) -> tuple[Outcome, RecoveryMethod | None, int]:
-    """Return the outcome, the method that led to it, and the recovered revision."""
-    remains = Remains.of(history, disks, has_snapshot=choices.has_snapshot)
+def _move_back(directory: Path) -> None:
+    """Replace a directory with the first one that a recovery has moved aside, and delete the others."""
+    set_aside = sorted(path for path in directory.parent.glob(f"{directory.name}.etcd-dr-*") if path.is_dir())
+    if set_aside:
+        shutil.rmtree(directory, ignore_errors=True)
+        set_aside[0].rename(directory)
+    for leftover in set_aside[1:]:
+        shutil.rmtree(leftover)
+
+
+def _convert(history: History, remains: Remains, choices: Round) -> _Recovery:
+    conversion = convert_data_directory(history, as_archive=choices.route is Route.ARCHIVE)
+    if conversion is None:
+        return _Recovery(Outcome.NO_METHOD)
+    kept = require_real_state(history, conversion.state)
+    return _Recovery(check_conversion(history, remains, kept, conversion.warnings), kept=[kept])
+
+
+def _follow_advice(history: History, disks: Mapping[str, Disk], remains: Remains, choices: Round) -> _Recovery:
+    false_alarm = ""
     for attempt in range(_MAX_ATTEMPTS):
         with _open_session(history) as session:
             overview = session.assess()
             chosen = _choose_method(overview)
+            if attempt == 0:
+                false_alarm = _find_false_alarm(overview.assessment, chosen, choices)
             if chosen is None:
-                return Outcome.NO_METHOD, None, 1
+                return _Recovery(Outcome.NO_METHOD, false_alarm=false_alarm)
             if chosen.method.chooses_data:
                 states = [_install_data(history, session, plan_for_later(session, overview, chosen=chosen), choices)]
             elif attempt == 0 or chosen.method is not RecoveryMethod.START:
@@ -133,16 +223,28 @@ def _follow_advice(
             else:
                 states = _run_start_plan(history, session, plan_for_later(session, overview, chosen=chosen))
         if states:
-            outcomes = [check_result(history, remains, state, chosen) for state in states]
+            kept = [require_real_state(history, state) for state in states]
+            outcomes = [check_stated_loss(history, remains, match, chosen) for match in kept]
             if choices.runs_to_end and not chosen.method.chooses_data:
                 _replace_failed_member(history, states[0])
-            return outcomes[0], chosen.method, states[0].revision
+            outcome = Outcome.WRONG_VALUE if Outcome.WRONG_VALUE in outcomes else outcomes[0]
+            return _Recovery(outcome, chosen.method, kept, "\n".join(chosen.because), false_alarm)
         # The attempt has failed. etcd may have changed the files, for example by cutting off a torn WAL record.
         history.driver.stop_all()
-        current = {member.name: read_disk(member.data_dir) for member in history.cluster.members}
+        current = {member.name: read_disk(member) for member in history.cluster.members}
         unrepaired = frozenset(name for name in remains.damaged_ends if _wal_of(current[name]) == _wal_of(disks[name]))
-        remains = replace(Remains.of(history, current, has_snapshot=choices.has_snapshot), damaged_ends=unrepaired)
+        remains = Remains.of(history, history.endings[choices.ending], current, has_snapshot=choices.has_snapshot)
+        remains = replace(remains, damaged_ends=unrepaired)
     raise AssertionError(f"the advice has failed {_MAX_ATTEMPTS} times")
+
+
+def _find_false_alarm(assessment: Assessment, chosen: Candidate | None, choices: Round) -> str:
+    for member in assessment.members:
+        if member.name not in choices.faults and member.verdict is not MemberVerdict.DOWN:
+            return f"{member.name} is intact, but counts as {member.verdict}"
+    if not choices.faults and (chosen is None or chosen.method is not RecoveryMethod.START):
+        return "nothing is damaged, but the advice is not to start etcd"
+    return ""
 
 
 def _wal_of(disk: Disk) -> list[bytes]:
@@ -194,28 +296,16 @@ def _install_data(history: History, session: RecoverySession, plan: Plan, choice
 
 
 def _start_members(history: History, assessment: Assessment) -> list[State]:
-    """Start etcd as a supervisor would, and return the states that the members serve if they have quorum.
-
-    The plan starts the same members, but takes longer to notice a crash.
-    """
+    """Start the members that the plan would start. The plan takes longer to notice a crash."""
     names = {member.node for member in assessment.members if member.verdict is MemberVerdict.DOWN}
-    members = [member for member in history.cluster.members if member.name in names]
-    for member in members:
-        member.start()
-
-    def is_settled() -> bool:
-        running = [member for member in members if member.exit_status is None]
-        return len(running) <= len(history.cluster.members) // 2 or all(member.is_healthy() for member in running)
-
-    deadline = time.monotonic() + _START_SECONDS
-    poll_until(is_settled, lambda has_settled: has_settled or time.monotonic() > deadline, interval_seconds=0.05)
-    return _read_serving_members(history)
+    members = history.cluster.members
+    return start_members([member for member in members if member.name in names], size=len(members))
 
 
 def _run_start_plan(history: History, session: RecoverySession, plan: Plan) -> list[State]:
     """Run the plan itself, so that etcd-dr records its failure."""
     ports = session.ports()
-    short_deadline = {"deadline_seconds": _START_SECONDS}
+    short_deadline = {"deadline_seconds": START_SECONDS}
     steps = [step.model_copy(update=short_deadline) if isinstance(step, AwaitCluster) else step for step in plan.steps]
     plan = plan.replace(steps=tuple(steps))
     try:
@@ -223,7 +313,7 @@ def _run_start_plan(history: History, session: RecoverySession, plan: Plan) -> l
     except StepFailed:
         abort_recovery(plan.recovery_id, ports, by=AUTHOR)
         return []
-    return _read_serving_members(history)
+    return read_serving_members(history.cluster.members, size=len(history.cluster.members))
 
 
 def _replace_failed_member(history: History, state: State) -> None:
@@ -255,13 +345,3 @@ def _assert_all_members_serve(history: History, state: State) -> None:
         with member.gateway() as gateway:
             served = read_served_state(gateway)
         assert replace(served, revision=state.revision) == state, member.name  # A recovery may bump the revision.
-
-
-def _read_serving_members(history: History) -> list[State]:
-    running = [member for member in history.cluster.members if member.is_running]
-    states = []
-    for member in running if len(running) > len(history.cluster.members) // 2 else ():
-        with member.gateway() as gateway, suppress(EtcdError):
-            if gateway.is_healthy():
-                states.append(read_served_state(gateway))
-    return states

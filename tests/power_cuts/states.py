@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from base64 import b64decode
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -40,7 +40,10 @@ def read_served_state(gateway: EtcdGateway) -> State:
 
 def read_stored_state(database: bytes) -> State:
     """Return the state in the contents of an intact database file (mvccpb/kv.proto)."""
-    buckets = read_buckets(database)
+    return state_of(read_buckets(database))
+
+
+def state_of(buckets: Mapping[bytes, Sequence[tuple[bytes, bytes]]]) -> State:
     revision = int.from_bytes(dict(buckets[b"meta"]).get(b"scheduledCompactRev", b"\1")[:8])
     keys = {}
     for record_key, record in buckets[b"key"]:

@@ -8,7 +8,15 @@ import pytest
 
 OUTCOME = "power-cut-outcome"
 METHOD = "power-cut-method"
+ONLY_DATABASES = "power-cut-only-databases"
+READABLE_LOSS = "power-cut-readable-loss"
+LOST_TRACES = "power-cut-lost-traces"
 BETTER_PROCEDURE = "power-cut-better-procedure"
+_MEASURES = {
+    READABLE_LOSS: "lose a write that was still readable",
+    BETTER_PROCEDURE: "keep less than starting etcd or a manual procedure",
+    LOST_TRACES: "lose a write of which any file has a trace, usable or not",
+}
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
@@ -22,7 +30,11 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         methods = Counter(p[METHOD] for p in rounds.values() if p[OUTCOME] == outcome and METHOD in p)
         details = ", ".join(f"{method} {rounds_with_method}" for method, rounds_with_method in methods.most_common())
         terminalreporter.line(f"{count / len(rounds):6.1%} {count:4}  {outcome}" + (f" ({details})" if details else ""))
-    needless = {name: p[BETTER_PROCEDURE] for name, p in rounds.items() if p.get(BETTER_PROCEDURE)}
-    terminalreporter.line(f"Rounds in which a manual procedure keeps more writes: {len(needless)}")
-    for name, procedure in needless.items():
-        terminalreporter.line(f"  {name.partition('::')[2]}: {procedure}")
+    measured = [properties for properties in rounds.values() if READABLE_LOSS in properties]
+    only_databases = [properties for properties in measured if properties[ONLY_DATABASES]]
+    for title, group in (("measured rounds", measured), ("rounds that damage only databases", only_databases)):
+        if group:
+            terminalreporter.line(f"Of {len(group)} {title}:")
+            for measure, description in _MEASURES.items():
+                count = sum(bool(properties[measure]) for properties in group)
+                terminalreporter.line(f"{count / len(group):6.1%} {count:4}  {description}")

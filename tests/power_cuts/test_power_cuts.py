@@ -11,20 +11,26 @@ import pytest
 
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from power_cuts import summary
-from power_cuts.histories import History, record_history
+from power_cuts.histories import Ending, History, record_history
 from power_cuts.oracle import Outcome
-from power_cuts.rounds import Round, RoundResult, play_round
+from power_cuts.rounds import Round, RoundResult, Route, play_round
 from real.peers.local_cluster import EtcdBinaries, find_etcd_binaries
 from skips import skip_for_missing_program
 
 SEED = os.environ.get("ETCD_DR_TEST_SEED", "1")
 RELEASES = ("3.5", "3.6", "3.7")
 ROUNDS_PER_RELEASE = {
-    "one-member": 26,
-    "restored": 24,
-    "several-wal-files": 10,
-    "leader-changes": 20,
-    "deposed-leader": 20,
+    "one-member": 9,
+    "restored": 10,
+    "several-wal-files": 5,
+    "contended": 8,
+    "rejected": 7,
+    "defragmented": 7,
+    "purged": 12,
+    "moved-wal": 8,
+    "restored-cluster": 10,
+    "leader-changes": 12,
+    "deposed-leader": 12,
 }
 GENERATED_ROUNDS = [
     pytest.param(release, name, number, id=f"{release}-{name}-{number:02}")
@@ -76,7 +82,7 @@ def test_recovers_every_write_if_the_wal_is_intact(
 ) -> None:
     result = play_round(recorded(history, etcd_binaries), choices)
 
-    assert result == RoundResult(Outcome.NO_LOSS, RecoveryMethod.REBUILD, better_procedure="")
+    assert result == RoundResult(Outcome.NO_LOSS, RecoveryMethod.REBUILD)
 
 
 @pytest.mark.suite("integration")
@@ -92,6 +98,35 @@ def test_rebuilds_a_real_state_from_the_only_survivor(
 
     assert result.method is RecoveryMethod.REBUILD
     assert result.outcome in (Outcome.NO_LOSS, Outcome.UNKNOWN_LOSS)
+    assert not result.complaints
+
+
+@pytest.mark.suite("integration")
+@pytest.mark.parametrize(
+    ("choices", "method"),
+    [
+        (Round({}, has_snapshot=True, ending=Ending.STOPPED), RecoveryMethod.START),
+        (Round({"m1": ("db-zeroed-old-value",)}), RecoveryMethod.REBUILD),
+    ],
+    ids=["no damage", "zeroed page in an old value"],
+)
+def test_keeps_every_write_after_thousands_of_failed_requests(
+    recorded: RecordHistory, etcd_binaries: EtcdBinaries, choices: Round, method: RecoveryMethod
+) -> None:
+    result = play_round(recorded("contended", etcd_binaries), choices)
+
+    assert result == RoundResult(Outcome.NO_LOSS, method)
+
+
+@pytest.mark.suite("integration")
+def test_converts_a_data_directory_that_has_a_leftover_wal(
+    recorded: RecordHistory, etcd_binaries: EtcdBinaries
+) -> None:
+    choices = Round({"m1": ("db-zeroed",)}, route=Route.DIRECTORY)
+
+    result = play_round(recorded("moved-wal", etcd_binaries), choices)
+
+    assert result == RoundResult(Outcome.NO_LOSS, method=None)
 
 
 @pytest.mark.suite("power-cuts")
@@ -112,6 +147,11 @@ def test_generated_round(
     result = play_round(recorded(history, releases[release]), choices)
 
     record_property(summary.OUTCOME, str(result.outcome))
+    if result.outcome is not Outcome.NO_METHOD:
+        record_property(summary.METHOD, str(result.method or "download"))
+    record_property(summary.ONLY_DATABASES, choices.damages_only_databases)
+    record_property(summary.READABLE_LOSS, result.readable_loss)
     record_property(summary.BETTER_PROCEDURE, result.better_procedure)
-    if result.method is not None:
-        record_property(summary.METHOD, str(result.method))
+    record_property(summary.LOST_TRACES, result.has_lost_traces)
+    if result.complaints:
+        pytest.fail(f"{result.outcome}: {result.complaints}")
