@@ -120,7 +120,7 @@ def require_blank_machine(
         machine = inspect_unconfigured(probe, node=session.node, host=request.host, manifests_dir=directory)
         if request.is_new or not machine.obstacle:
             return StaticPodSetup(directory, machine.launch, is_planned=True)
-    _raise_if_manifest_was_moved(session, directory)
+    raise_if_manifest_was_moved(session, directory)
     raise session.fault(
         f"etcd was not found: {directory}/{_DEFAULTS.manifest} does not exist, and no systemd unit runs etcd",
         next_step="If etcd is set up differently, describe the nodes in a configuration file. See `etcd-dr docs "
@@ -138,7 +138,7 @@ def _raise_if_api_server_only(session: NodeSession, server: ApiServerSetup) -> N
         )
 
 
-def _raise_if_manifest_was_moved(session: NodeSession, directory: str) -> None:
+def raise_if_manifest_was_moved(session: NodeSession, directory: str) -> None:
     service = StaticPodService(session, _DEFAULTS.model_copy(update={"manifests_dir": directory}))
     report = service.inspect(NodeProbe(session, is_for_doctor=False))
     if report.launch_advice:

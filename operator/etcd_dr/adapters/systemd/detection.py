@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from etcd_dr.adapters.etcd_settings import EtcdSettings
-from etcd_dr.adapters.kubeadm.detection import KubernetesFiles
+from etcd_dr.adapters.kubeadm.detection import KubernetesFiles, raise_if_manifest_was_moved
 from etcd_dr.adapters.nodes.inspection import NodeProbe
 from etcd_dr.adapters.nodes.shell import NodeSession
 from etcd_dr.adapters.systemd.discovery import describe_candidate, find_etcd_units
@@ -18,7 +18,7 @@ from etcd_dr.domain.nodes.discovery import (
 )
 from etcd_dr.domain.nodes.distributions import DistributionServer, server_from_unit
 from etcd_dr.domain.systemd.node_setup import UnitSetup
-from etcd_dr.domain.systemd.units import ETCD_UNITS, choose_unit, unit_choice_hint
+from etcd_dr.domain.systemd.units import choose_unit, unit_choice_hint
 
 
 def detect_unit(
@@ -32,6 +32,8 @@ def detect_unit(
     if not startups:
         return None
     startup = _choose_startup(startups, session, request)
+    if describe_candidate(startup).has_default_urls:  # A package's unit does not replace a stopped static pod.
+        raise_if_manifest_was_moved(session, files.manifests_dir)
     if server := server_from_unit(startup.unit.name) or startup.settings.server:
         return server
     launch = startup.launch or _likely_settings(startup, probe, session).launch()
@@ -43,12 +45,7 @@ def detect_unit(
 
 def _choose_startup(startups: Sequence[UnitStartup], session: NodeSession, request: DetectionRequest) -> UnitStartup:
     candidates = [describe_candidate(startup) for startup in startups]
-    chosen = choose_unit(candidates, request.cluster_urls)
-    if chosen is None and not request.is_for_recovery:
-        # Other commands only connect to the member, and they report which unit they use.
-        running = [unit for unit in candidates if unit.is_running]
-        usual = (unit for unit in running or candidates if unit.name in ETCD_UNITS)
-        chosen = running[0] if len(running) == 1 else next(usual, None)
+    chosen = choose_unit(candidates, request.cluster_urls, is_for_recovery=request.is_for_recovery)
     if chosen is None:
         raise session.fault(
             f"cannot determine which unit runs this cluster's member: {', '.join(unit.name for unit in candidates)}",

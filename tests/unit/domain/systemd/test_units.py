@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import product
 
 import pytest
 
@@ -28,9 +29,29 @@ UNKNOWN = UnitCandidate("unknown")
         pytest.param([replace(COPY, is_disabled=True), MAIN], [URL], "main", id="same URLs, one disabled"),
         pytest.param([UNKNOWN, MAIN], [URL], None, id="the other unit may have the same URLs"),
         pytest.param([PACKAGED, UNKNOWN], [URL], "unknown", id="k3s without data next to a package"),
+        pytest.param([EVENTS, replace(MAIN, is_disabled=True)], [], None, id="stopped member that was started by hand"),
+        pytest.param([EVENTS, PACKAGED], [], None, id="stopped member that uses the default URLs"),
+        pytest.param([EVENTS, replace(PACKAGED, is_disabled=True)], [], "events", id="package that was never used"),
     ],
 )
 def test_unit_is_chosen_only_with_evidence(units: list[UnitCandidate], urls: list[str], expected: str | None) -> None:
-    chosen = choose_unit(units, lambda: urls)
+    chosen = choose_unit(units, lambda: urls, is_for_recovery=True)
 
     assert (chosen.name if chosen else None) == expected
+
+
+@pytest.mark.parametrize(("name", "expected"), [("etcd.service", {"etcd.service"}), ("etcd-main.service", {None})])
+def test_stopping_a_unit_does_not_change_the_choice(name: str, expected: set[str | None]) -> None:
+    choices = set()
+    for main_runs, events_runs in product([True, False], repeat=2):
+        units = [replace(EVENTS, is_running=events_runs), replace(MAIN, name=name, is_running=main_runs)]
+        chosen = choose_unit(units, tuple, is_for_recovery=False)
+        choices.add(chosen.name if chosen else None)
+
+    assert choices == expected
+
+
+def test_running_package_is_not_taken_for_a_stopped_member() -> None:
+    units = [replace(PACKAGED, name="etcd.service", is_running=True), MAIN]
+
+    assert choose_unit(units, tuple, is_for_recovery=False) is None
