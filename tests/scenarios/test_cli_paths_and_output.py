@@ -120,6 +120,7 @@ def test_ambiguous_store_fails_only_commands_that_open_it(cli: CommandLine) -> N
 def test_empty_listing_suggests_clusters_under_nearby_prefixes(cli: CommandLine, path: str) -> None:
     """A mistake in the prefix or the cluster name must not give the impression that the backups are lost."""
     (cli.directory / "store" / "new").mkdir()
+    (cli.directory / "etcd.db").unlink()
 
     result = cli("snapshot", "list", "--store", cli.directory / path, "--cluster", "lab")
     document = cli("snapshot", "list", "--store", cli.directory / path, "--cluster", "lab", "-o", "json").document
@@ -129,6 +130,14 @@ def test_empty_listing_suggests_clusters_under_nearby_prefixes(cli: CommandLine,
     assert empty.startswith("no snapshots found for cluster lab in ")
     assert len(cli(*arguments, "-o", "json").document["snapshots"]) == 1
     assert document["elsewhere"] == [{"cluster": "prod", "store": f"file://{cli.store}/v1/prod/"}]
+
+
+@pytest.mark.parametrize("command", [("restore", "--yes"), ("snapshot", "download", "--to", "new.db")])
+def test_command_that_needs_a_snapshot_names_the_forgotten_prefix(cli: CommandLine, command: tuple[str, ...]) -> None:
+    result = cli(*command, "--store", cli.directory)
+
+    assert result.status != 0
+    assert f"--store file://{cli.store}/v1/prod/ --cluster prod" in result.err
 
 
 def test_suggestion_for_another_cluster_keeps_the_configuration_file(cli: CommandLine) -> None:

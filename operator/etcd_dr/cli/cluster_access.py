@@ -183,9 +183,11 @@ def open_cluster(
             yield ClusterAccess(archive, lambda: target)
         except SnapshotNotFound as error:
             from etcd_dr.cli.foreign_backups import describe_foreign_backups
+            from etcd_dr.cli.nearby_clusters import find_snapshots_nearby, suggest_clusters
 
             command = _COMMANDS_FOR_A_PATH.get(invocation.command_name, "etcd-dr snapshot verify-external {}")
-            if advice := describe_foreign_backups(target, store, workflow_context, command=command):
+            nearby = suggest_clusters(list(find_snapshots_nearby(invocation, target, archive)))
+            if advice := hint(*nearby, describe_foreign_backups(target, store, workflow_context, command=command)):
                 invocation.remove_store_from_hints()
                 error.next_step = advice
             raise

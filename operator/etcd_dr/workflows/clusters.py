@@ -166,6 +166,13 @@ def _clusters_folder(prefix: str) -> str:
     return f"{prefix}/{FORMAT_VERSION}/" if prefix else f"{FORMAT_VERSION}/"
 
 
+def lacks_snapshots(archive: Archive) -> bool:
+    """Return whether the cluster's folder is known to have no snapshots."""
+    with suppress(StoreError):  # The error is reported when the catalog is read.
+        return not any(True for _ in archive.store.list_folders(archive.layout.snapshots))
+    return False
+
+
 def find_nearby_clusters(
     store: ObjectStore, *, prefix: str, cluster: str, levels: int = 3
 ) -> tuple[ClusterLayout, ...]:

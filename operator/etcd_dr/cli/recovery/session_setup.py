@@ -15,6 +15,7 @@ from etcd_dr.cli.cluster_access import open_selected_store, resolve_cluster_name
 from etcd_dr.cli.foreign_backups import describe_foreign_backups
 from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.nearby_clusters import find_snapshots_nearby, suggest_clusters
 from etcd_dr.cli.output import Screen
 from etcd_dr.cli.platforms import platform_cli
 from etcd_dr.cli.process import cancel_on_signals, home_directory, whoami
@@ -110,7 +111,7 @@ def open_session(
             Screen(invocation.stderr), is_quiet=invocation.options.quiet, prints_summaries=verbose
         )
         context = replace(context, progress=progress, keeps_disk_reserve=False)
-        target, store = _open_store(invocation, target, context, stack, nodes=nodes, has_backup=backup is not None)
+        target, store = _open_store(invocation, target, context, stack, has_backup=backup is not None)
         cluster = _resolve_cluster_name(target, store, context, nodes)
         archive = None
         unselected: tuple[Archive, ...] = ()
@@ -121,6 +122,8 @@ def open_session(
             )
             selected = Archive(store, layout_of(section, cluster), context, name=section.name if unselected else "")
             archive = stack.enter_context(with_copies(selected, target))
+            if nodes is not NodeSearch.NONE and backup is None:
+                stack.enter_context(_suggest_other_backups(invocation, target, archive))
         session: RecoverySession = ConfiguredRecoverySession(
             target=target,
             cluster=cluster,
@@ -233,18 +236,13 @@ def _discover_nodes(
 
 
 def _open_store(
-    invocation: Invocation, target: Target, context: Context, stack: ExitStack, *, nodes: NodeSearch, has_backup: bool
+    invocation: Invocation, target: Target, context: Context, stack: ExitStack, *, has_backup: bool
 ) -> tuple[Target, ObjectStore | None]:
     if target.store is None:
         return target, None
     if has_backup:
         return _open_optional_store(invocation, target, context, stack)
-    target, store = stack.enter_context(open_selected_store(target, context))
-    if nodes is not NodeSearch.NONE and (
-        advice := describe_foreign_backups(target, store, context, command="etcd-dr restore {}")
-    ):
-        stack.enter_context(_advising(invocation, advice))
-    return target, store
+    return stack.enter_context(open_selected_store(target, context))
 
 
 def _open_optional_store(
@@ -269,14 +267,21 @@ def _open_optional_store(
 
 
 @contextmanager
-def _advising(invocation: Invocation, advice: str) -> Iterator[None]:
-    """Warn now, because another method may be offered. If none is possible, the advice is also the next step."""
-    invocation.warn(invocation.hints.without_store().complete(advice))
+def _suggest_other_backups(invocation: Invocation, target: Target, archive: Archive) -> Iterator[None]:
+    """Name the backups near a store that has no snapshots.
+
+    The warning comes first, because another method may be offered. If none is possible, it is also the next step.
+    """
+    nearby = suggest_clusters(list(find_snapshots_nearby(invocation, target, archive)), command="restore")
+    foreign = describe_foreign_backups(target, archive.store, archive.context, command="etcd-dr restore {}")
+    if advice := hint(*nearby, foreign):
+        invocation.warn(invocation.hints.without_store().complete(advice))
     try:
         yield
     except (NothingPossible, SnapshotNotFound) as error:
-        invocation.remove_store_from_hints()
-        error.next_step = advice
+        if advice:
+            invocation.remove_store_from_hints()
+            error.next_step = advice
         raise
 
 

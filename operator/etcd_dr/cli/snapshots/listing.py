@@ -7,10 +7,8 @@ without downloading them.
 
 from __future__ import annotations
 
-import shlex
-from collections.abc import Iterator, Sequence
-from contextlib import closing
-from dataclasses import dataclass, replace
+from collections.abc import Sequence
+from dataclasses import replace
 from datetime import datetime
 from itertools import islice, pairwise
 
@@ -44,9 +42,9 @@ from etcd_dr.documents.snapshots import (
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.clock_skew import format_table_age
 from etcd_dr.domain.findings import Severity
-from etcd_dr.domain.layout import FORMAT_VERSION
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.cautions import CautionKind
+from etcd_dr.domain.snapshots.data_age import format_data_age
 from etcd_dr.domain.snapshots.evaluation import evaluate_hidden
 from etcd_dr.domain.snapshots.keys import AvailableKeys, NeededKey, needed_keys
 from etcd_dr.domain.snapshots.selection import describe_all_unsigned
@@ -54,11 +52,9 @@ from etcd_dr.domain.snapshots.signature_findings import evaluate_signatures
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count, format_duration, format_size, format_timestamp
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.workflows.clusters import find_nearby_clusters
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 _MAX_GAPS = 5
-_MAX_NEARBY_CLUSTERS = 10
 
 
 def _coverage_document(log: ChangeLog | None, catalog: Catalog, *, now: datetime) -> ChangeLogCoverageDocument | None:
@@ -93,14 +89,6 @@ def _coverage_page(invocation: Invocation, log: ChangeLog | None, catalog: Catal
         )
 
 
-@dataclass(frozen=True, slots=True)
-class _NearbyCluster:
-    name: str
-    url: str
-    shell_url: str
-    """The URL, quoted for use as the value of `--store` in a shell."""
-
-
 @click.command("snapshot list", cls=Command, when_stopped=READ_ONLY_HINT)
 @click.option("--limit", "-n", type=POSITIVE, metavar="N", show_default="all", help="List only the N latest snapshots.")
 @pass_invocation
@@ -126,11 +114,17 @@ def list_snapshots(invocation: Invocation, *, limit: int | None) -> None:
         url = access.store.url(access.layout.root)
         log = find_change_log(invocation, access)
         has_failed_store = any(store.failure for store in catalog.stores)
-        nearby = () if catalog.all_snapshots or has_failed_store else tuple(_find_nearby_clusters(invocation, access))
+        elsewhere: tuple[NearbyClusterDocument, ...] = ()
+        suggestions: list[str] = []
         foreign_backups = ""
-        if not (catalog.all_snapshots or has_failed_store or nearby):
+        if not (catalog.all_snapshots or has_failed_store):
+            # Listing a directory that has snapshots must not load the configuration models.
             from etcd_dr.cli.foreign_backups import describe_foreign_backups
+            from etcd_dr.cli.nearby_clusters import find_snapshots_nearby, suggest_clusters
 
+            nearby = list(find_snapshots_nearby(invocation, access.target, access.archive))
+            elsewhere = tuple(NearbyClusterDocument(cluster=cluster.name, store=cluster.url) for cluster in nearby)
+            suggestions = suggest_clusters(nearby)
             command = "etcd-dr snapshot verify-external {}"
             foreign_backups = describe_foreign_backups(access.target, access.store, access.context, command=command)
         keys = find_needed_keys(access, catalog.trusted)
@@ -157,9 +151,7 @@ def list_snapshots(invocation: Invocation, *, limit: int | None) -> None:
         yield from _hidden_page(invocation, catalog)
         yield from _explain_cautions(listed, catalog)
         yield from _coverage_page(invocation, log, catalog, now=now)
-        for cluster in nearby[:_MAX_NEARBY_CLUSTERS]:
-            command = f"etcd-dr snapshot list --store {cluster.shell_url} --cluster {cluster.name}"
-            advice = hint(f"Found snapshots of cluster {cluster.name}. To list them, run:", ShellCommand(command))
+        for advice in suggestions:
             yield hint_block(invocation.hints.complete(advice), label="")
         for key in keys:
             yield hint_block(invocation.hints.complete(hint(f"{key.summary}.", key.next_step)), label="")
@@ -181,7 +173,7 @@ def list_snapshots(invocation: Invocation, *, limit: int | None) -> None:
             unreadable=tuple(map(UnreadableEntryDocument.of, catalog.unreadable)),
             uncommitted=tuple(map(UncommittedEntryDocument.of, catalog.uncommitted)),
             hidden_warning=_hidden_document(invocation, catalog),
-            elsewhere=tuple(NearbyClusterDocument(cluster=cluster.name, store=cluster.url) for cluster in nearby),
+            elsewhere=elsewhere,
             needed_keys=tuple(map(NeededKeyDocument.of, keys)),
             changes=_coverage_document(log, catalog, now=now),
         )
@@ -204,7 +196,7 @@ def _snapshot_table(snapshots: Sequence[Snapshot], catalog: Catalog, *, with_sig
     rows = (
         (
             snapshot.summary.id,
-            format_table_age(snapshot.taken_at, now=now),
+            format_data_age(snapshot, now=now),
             str(snapshot.summary.revision),
             format_size(snapshot.summary.database_bytes),
             verification_cell(snapshot),
@@ -263,6 +255,8 @@ def _notes_cell(snapshot: Snapshot, catalog: Catalog) -> Cell:
     marks = ["pinned"] if snapshot.is_pinned else []
     if snapshot.is_archived:
         marks.append("archived")
+    if snapshot.summary.may_lag:
+        marks.append("may lag")
     if caution := catalog.cautions.get(snapshot.summary.id):
         return (", ".join([CautionKind(caution.code).label, *marks]), "doubtful")
     return ", ".join(marks)
@@ -307,28 +301,3 @@ def find_needed_keys(access: ClusterAccess, snapshots: Sequence[Snapshot]) -> tu
     from etcd_dr.adapters.identity_files import known_keys
 
     return needed_keys(snapshots, known_keys(access.target.encryption))
-
-
-def _find_nearby_clusters(invocation: Invocation, access: ClusterAccess) -> Iterator[_NearbyCluster]:
-    """Yield other clusters with snapshots under the store prefix or its parent.
-
-    They are shown as suggestions in case the user specified the wrong location.
-    """
-    # Imported here, so that listing a directory that has snapshots does not load the configuration models.
-    from etcd_dr.config.layers import STORE_VARIABLE
-    from etcd_dr.config.stores.directory import DirectorySection, is_directory
-    from etcd_dr.wiring.stores import open_store
-
-    section = access.target.require_store()
-    location = invocation.options.store or invocation.environment.get(STORE_VARIABLE, "")
-    query = location[location.index("?") :] if section.directory is None and "?" in location else ""
-    for layout in find_nearby_clusters(access.store, prefix=section.prefix, cluster=access.cluster):
-        url = f"{access.store.url(layout.root)}{query}"
-        yield _NearbyCluster(layout.cluster, url, access.shell_url(layout.root))
-    parent = section.directory.path.parent if section.directory is not None else None
-    if parent is not None and is_directory(parent / FORMAT_VERSION):
-        parent_section = section.model_copy(update={"directory": DirectorySection(path=parent), "prefix": ""})
-        with closing(open_store(parent_section, access.context, access.target.store_keys)) as store:
-            for layout in find_nearby_clusters(store, prefix="", cluster="", levels=0):
-                url = store.url(layout.root)
-                yield _NearbyCluster(layout.cluster, url, shlex.quote(url))
