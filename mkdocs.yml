@@ -161,6 +161,7 @@ nav:
       - concepts/recovery-checks.md
       - concepts/workloads.md
       - concepts/histories.md
+      - concepts/newer-data.md
       - concepts/machine-replacement.md
       - concepts/hardened-clusters.md
       - concepts/point-in-time-recovery.md

@@ -66,7 +66,7 @@ class Scenario:
         for _ in range(100):
             self.client.put()
         self.snapshot_keys = list(self.client.acknowledged)
-        self.run_json("snapshot", "save")
+        self.snapshot_id = self.run_json("snapshot", "save")["snapshot"]["id"]
         self.client.wait_for_writes()
         self._original_state = self._read_state()
 
@@ -583,12 +583,12 @@ class Operator:
     def kubectl(self, *args: str, stdin: str | None = None) -> str:
         return self._cluster.kubectl("--namespace=kube-system", *args, stdin=stdin, seconds=900)
 
-    def request_rollback(self, name: str) -> None:
+    def request_rollback(self, name: str, **spec: str) -> None:
         resource = {
             "apiVersion": "etcd-dr.io/v1alpha1",
             "kind": "EtcdRecovery",
             "metadata": {"name": name},
-            "spec": {"cluster": "shop", "hold": True, "rollBack": True},
+            "spec": {"cluster": "shop", "hold": True, "rollBack": True, **spec},
         }
         self.kubectl("create", "-f-", stdin=json.dumps(resource))
 
@@ -724,7 +724,7 @@ def test_etcdrecovery_restores_from_an_azure_copy_after_the_main_store_is_lost(
             scenario.lose_all_pvcs()
             scenario.allow_loss_since_snapshot()
 
-            operator.request_rollback("from-copy")
+            operator.request_rollback("from-copy", snapshot=scenario.snapshot_id)
             proposal = operator.approve("from-copy")
             operator.wait_for_phase("from-copy", "Completed")
 
@@ -749,7 +749,7 @@ def test_jobs_fetch_from_a_gcs_copy_after_the_main_store_is_lost(
         scenario.lose_all_pvcs()
         scenario.allow_loss_since_snapshot()
 
-        scenario.run_json("restore", "--allow-data-loss", "--yes")
+        scenario.run_json("restore", scenario.snapshot_id, "--allow-data-loss", "--yes")
 
         assert_restored_by_jobs(scenario)
 

@@ -365,6 +365,8 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
             )
             plan = plan_unattended(session, overview, choice)
         except NothingPossible as error:
+            if choice.options.method in (None, RecoveryMethod.RESTORE) and overview.restore.ambiguity is not None:
+                _require_decryption_key(overview.restore, overview)  # Without the key, the change log is unusable.
             error.next_step = (
                 "See status.options for the list of recovery methods. Each entry shows how to select the method or "
                 "why it is unavailable."
