@@ -17,6 +17,8 @@ from power_cuts.states import State, read_served_state
 from real.peers.local_cluster import EtcdProcess
 
 START_SECONDS = 10.0
+_SINGLE_START_SECONDS = 3.0
+"""If its WAL ends before its database, etcd does not crash, but it does not become ready either."""
 _QUICK_ELECTION = ("--heartbeat-interval=10", "--election-timeout=50")
 
 
@@ -43,13 +45,10 @@ def _try_procedures(
         yield "starting etcd", state
     for name in promising:
         for edit, disk in _edits(disks[name]):
-            for state in _start_on(history, {name: disk}, size=1, flags=("--force-new-cluster",)):
-                yield f"--force-new-cluster on {name} with {edit}", state
-            if (
-                len(disks) == 1 and disk != disks[name]
-            ):  # A plain start also applies the entries after the commit index.
-                for state in _start_on(history, {name: disk}, size=1):
-                    yield f"starting etcd with {edit}", state
+            # The only member needs no flag, and a plain start also applies the entries after the commit index.
+            flags = ("--force-new-cluster",) if len(disks) > 1 or disk is disks[name] else ()
+            for state in _start_on(history, {name: disk}, size=1, flags=flags):
+                yield " ".join(("etcd", *flags, f"on {name} with {edit}")), state
 
 
 def _edits(disk: Disk) -> Iterator[tuple[str, Disk]]:
@@ -71,14 +70,14 @@ def _start_on(history: History, disks: Mapping[str, Disk], *, size: int, flags: 
             write_disk(disks[member.name], member)
             timing = _QUICK_ELECTION if size == 1 else ()
             member.settings = replace(member.settings, flags=(*member.settings.flags, *flags, *timing))
-        return start_members(members, size=size)
+        return start_members(members, size=size, seconds=_SINGLE_START_SECONDS if size == 1 else START_SECONDS)
     finally:
         for member, settings in zip(members, original_settings, strict=True):
             member.kill()
             member.settings = settings
 
 
-def start_members(members: Sequence[EtcdProcess], *, size: int) -> list[State]:
+def start_members(members: Sequence[EtcdProcess], *, size: int, seconds: float = START_SECONDS) -> list[State]:
     """Start etcd as a supervisor would, and return the states that the members serve if they have quorum."""
     for member in members:
         member.start()
@@ -87,7 +86,7 @@ def start_members(members: Sequence[EtcdProcess], *, size: int) -> list[State]:
         running = [member for member in members if member.exit_status is None]
         return len(running) <= size // 2 or all(member.is_healthy() for member in running)
 
-    deadline = time.monotonic() + START_SECONDS
+    deadline = time.monotonic() + seconds
     poll_until(is_settled, lambda has_settled: has_settled or time.monotonic() > deadline, interval_seconds=0.05)
     return read_serving_members(members, size=size)
 

@@ -113,7 +113,7 @@ def _read_transactions(database: File) -> dict[bytes, _Buckets]:
     """Return the contents of each transaction that can be parsed, by the start of its meta page."""
     transactions = {}
     for page in (database.page(0), database.page(1)):
-        with suppress(ValueError, LookupError, struct.error, RecursionError):
+        with suppress(ValueError, LookupError, OverflowError, struct.error, RecursionError):
             buckets = read_buckets(database.overwritten(0, page * 2).slice(0, database.size))
             if b"key" in buckets and b"meta" in buckets:
                 transactions[page[:_META_BYTES]] = buckets

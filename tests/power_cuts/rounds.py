@@ -128,7 +128,7 @@ class RoundResult:
 
 @dataclass(frozen=True)
 class _Recovery:
-    """`kept` has the data of each member that serves, or of the file. `notice` is what the user had to confirm."""
+    """`kept` has the data of each member that serves, or of the file. `notice` has the warnings of the plan."""
 
     outcome: Outcome
     method: RecoveryMethod | None = None
@@ -228,7 +228,7 @@ def _follow_advice(history: History, disks: Mapping[str, Disk], remains: Remains
             if choices.runs_to_end and not chosen.method.chooses_data:
                 _replace_failed_member(history, states[0])
             outcome = Outcome.WRONG_VALUE if Outcome.WRONG_VALUE in outcomes else outcomes[0]
-            return _Recovery(outcome, chosen.method, kept, "\n".join(chosen.because), false_alarm)
+            return _Recovery(outcome, chosen.method, kept, "\n".join((*chosen.because, *chosen.warnings)), false_alarm)
         # The attempt has failed. etcd may have changed the files, for example by cutting off a torn WAL record.
         history.driver.stop_all()
         current = {member.name: read_disk(member) for member in history.cluster.members}
