@@ -20,6 +20,7 @@ from etcd_dr.domain.text import format_count, format_size, format_timestamp
 COPY_DURATION = timedelta(minutes=10)
 """Modification times that are closer than this may be the result of one copy, so their order proves nothing."""
 _CLOCK_SKEW = timedelta(minutes=1)
+_REST_OF_DAY = timedelta(days=1, seconds=-1)
 _TIME_DIGITS = re.compile(r"(?:\d\d[-_.: ]){0,2}\d{4,}(?:\D{1,2}\d{2,})*")
 
 
@@ -87,7 +88,7 @@ class BackupCandidate:
         if other.named_at is not None and self.series == other.series:
             age = other.named_at - self.named_at
         else:
-            age = earliest - self.named_at - timedelta(days=self.is_approximate)
+            age = earliest - self.named_at - (_REST_OF_DAY if self.is_approximate else timedelta())
         # A name can mislead by hours, for example with a 12-hour clock.
         return age > (MAX_DATE_ERROR if written_later_by > COPY_DURATION else timedelta())
 

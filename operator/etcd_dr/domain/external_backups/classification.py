@@ -85,7 +85,7 @@ def is_named_as_backup(name: str) -> bool:
 def match_name(name: str) -> NameMatch:
     parsed = parse_backup_name(name)
     stem = _stem(name)
-    if parsed.unusable_reason and not stem.startswith("Full-"):  # a WAL file, a delta, OpenShift's static pods
+    if parsed.unusable_reason:  # a WAL file, a delta, OpenShift's static pods
         return NameMatch.AUXILIARY
     if _DATABASE_STEM.fullmatch(stem) or parsed.platform != "etcd":
         return NameMatch.DATABASE_NAME
