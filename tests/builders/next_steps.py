@@ -43,6 +43,7 @@ DOCTOR_EXPLANATIONS = {
     "data.left_behind": 6,
     "etcd.not_bootstrapped": 2,
     "etcd.readdressed": 2,
+    "etcd.views_differ": 4,
     "kubelet.not_registered": 3,
     "kubernetes.foreign_endpoint": 2,
     "kubernetes.node_missing": 2,

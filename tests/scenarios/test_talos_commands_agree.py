@@ -158,7 +158,7 @@ def test_two_separately_bootstrapped_clusters_are_detected() -> None:
     results = CommandResults.collect(fleet)
 
     assert "etcd.views_differ" in results.doctor_findings
-    assert "there may be two clusters" in results.assessment.split_brain_problem
+    assert len(results.assessment.responding_clusters) == 2
 
 
 def test_commands_report_lost_quorum_without_blaming_the_survivor() -> None:

@@ -194,7 +194,8 @@ class TalosNodes:
     def _discover_nodes(self, context: TalosContext) -> tuple[str, ...]:
         """Return the hosts of the etcd members, as reported by the talosconfig's endpoints.
 
-        The endpoints are queried in parallel, because each request hangs if etcd is down.
+        The endpoints are queried in parallel, because each request hangs if etcd is down. All lists count, because the
+        endpoints may belong to separate clusters.
         """
         deadline = min(self._section.request_timeout.total_seconds(), _DISCOVERY_SECONDS)
 
@@ -209,7 +210,7 @@ class TalosNodes:
             return tuple(host for host in hosts if host)
 
         with DaemonThreadPool() as pool:
-            return next((hosts for hosts in pool.map(query_hosts, context.endpoints) if hosts), ())
+            return tuple(dict.fromkeys(host for hosts in pool.map(query_hosts, context.endpoints) for host in hosts))
 
 
 @dataclass(frozen=True, slots=True)

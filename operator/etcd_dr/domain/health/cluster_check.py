@@ -10,10 +10,12 @@ from typing import Any
 
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
+from etcd_dr.domain.members.identity import RespondingCluster
 from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, Observation, ProbeResult
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, evaluate_quorum
 from etcd_dr.domain.nodes.advice import PlatformAdvice
 from etcd_dr.domain.platforms import get_platform
+from etcd_dr.domain.snapshots.cluster_choice import find_stored_cluster
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.thresholds import Thresholds
 
@@ -43,7 +45,14 @@ class ClusterCheck:
             self.observation,
             expected_cluster_ids=self.snapshots.marker_cluster_ids if self.snapshots else (),
             misrecorded=newest.database.misrecorded_members if newest else (),
+            prefer=self._find_stored_cluster,
         )
+
+    def _find_stored_cluster(self, clusters: Sequence[RespondingCluster]) -> RespondingCluster | None:
+        facts = self.snapshots
+        if facts is None or facts.marker is None:
+            return None
+        return find_stored_cluster(clusters, facts.baseline, registered_ids=facts.marker.etcd_cluster_ids)
 
     @cached_property
     def quorum(self) -> Quorum:

@@ -69,6 +69,11 @@ class ControlPlaneObservation(ABC):
         """Whether the cluster has quorum, or None if unknown."""
 
     @property
+    def several_clusters(self) -> Finding | None:
+        """The health check's finding that the nodes run separate clusters. No one member list then covers all nodes."""
+        return next((finding for finding in self.health if finding.code == "cluster.several_ids"), None)
+
+    @property
     def failed_probes(self) -> tuple[FailedProbe, ...]:
         """The probes that failed on reachable nodes and are not already explained by a finding."""
         return ()

@@ -108,6 +108,12 @@ EXPLANATIONS = (
     ),
     Explanation(("statefulset.missing",), Scope.CLUSTER, _UNREACHABLE, only_if=_has_no_diagnosis),
     Explanation(("access.local_fault", "statefulset.missing"), Scope.CLUSTER, ("quorum.unknown",)),
+    # Separate clusters
+    Explanation(
+        ("cluster.several_ids", "etcd.views_differ"),
+        Scope.CLUSTER,
+        ("quorum.no_tolerance", "quorum.even_voters", "member.unwatched", "etcd.readdressed"),
+    ),
     # The quota
     Explanation(("alarm.nospace",), Scope.CLUSTER, ("db.near_quota", "db.growing", "db.fragmented", "log.quota")),
     # The store
@@ -139,6 +145,7 @@ RESCUE_CODES = frozenset(
     {
         *("data.damaged", "data.missing", "data.older_than_snapshot", "data.left_behind", "data.copy_found"),
         *("host.address_lost", "statefulset.began_anew", "statefulset.claim_deleted"),
+        *("cluster.several_ids", "etcd.views_differ"),
     }
 )
 """Codes whose hints can save data or end an outage, but only if the user sees every step."""

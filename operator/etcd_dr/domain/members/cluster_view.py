@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from etcd_dr.domain.cluster import Alarm, Member, MemberList, MemberStatus, format_etcd_id
@@ -156,10 +156,12 @@ class ClusterView:
         *,
         expected_cluster_ids: Iterable[int] = (),
         misrecorded: Iterable[MisrecordedMember] = (),
+        prefer: Callable[[Sequence[RespondingCluster]], RespondingCluster | None] | None = None,
     ) -> ClusterView:
         """Build a view of the cluster from the responses of its endpoints.
 
-        `expected_cluster_ids` are the cluster IDs that are recorded in the snapshot store's ownership marker.
+        `expected_cluster_ids` are the cluster IDs that are recorded in the snapshot store's ownership marker. If several
+        clusters respond, `prefer` can select the one to describe.
         """
         votes = _collect_votes(observation, misrecorded)
         responded = [
@@ -169,6 +171,8 @@ class ClusterView:
         ]
         expected_ids = frozenset(expected_cluster_ids)
         clusters = identify_clusters(observation.readings, observation.rechecks, expected_ids=expected_ids)
+        if len(clusters) > 1 and prefer is not None and (preferred := prefer(clusters)) is not None:
+            clusters = (preferred, *(other for other in clusters if other is not preferred))
         cluster = clusters[0] if clusters else None
         in_cluster = {e.endpoint: e for e in responded if cluster is not None and e.endpoint in cluster.endpoints}
         aliases = cluster.aliases if cluster else {}

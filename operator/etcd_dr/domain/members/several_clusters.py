@@ -14,12 +14,9 @@ from etcd_dr.hints import ShellCommand, format_flags, hint
 
 
 def describe_clusters(clusters: Sequence[RespondingCluster]) -> str:
-    return f"the endpoints belong to {len(clusters)} different clusters: {list_clusters(clusters)}"
-
-
-def list_clusters(clusters: Sequence[RespondingCluster]) -> str:
     have_one_id = len({cluster.cluster_id for cluster in clusters}) == 1
-    return "; ".join(_describe_cluster(cluster, with_id=not have_one_id) for cluster in clusters)
+    details = "; ".join(_describe_cluster(cluster, with_id=not have_one_id) for cluster in clusters)
+    return f"the endpoints belong to {len(clusters)} different clusters: {details}"
 
 
 def _describe_cluster(cluster: RespondingCluster, *, with_id: bool) -> str:

@@ -37,9 +37,6 @@ class PodAssessmentRules(AssessmentRules):
     def etcd_cluster_id(self, member: MemberAssessment) -> int | None:
         return member.data_cluster_id
 
-    def detect_split_brain(self, members: Sequence[MemberAssessment]) -> str:
-        return ""  # `detect_later_bootstrap` finds a second cluster that has the same ID.
-
     def explain_missing_data(self, node: NodeReport, data: DataState) -> str:
         if statefulset_report(node) is None:
             return super().explain_missing_data(node, data)

@@ -20,7 +20,9 @@ from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.database import DatabasePeek, HashKv
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.members.cluster_view import is_leaderless
+from etcd_dr.domain.members.identity import RespondingCluster
 from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, Observation, ProbeResult
+from etcd_dr.domain.members.several_clusters import describe_clusters, save_each_hint
 from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.domain.nodes.expectations import ControlPlaneFacts
@@ -133,7 +135,8 @@ class MemberAssessment:
     - `id` is None if the member appears only in the configuration.
     - `can_be_source` is true if the database was inspected and can be used to build a new cluster.
     - `is_live` is true if the member responds, regardless of the state of its data.
-    - `is_rebootstrapped` is true if the member started a new, empty cluster with the old cluster ID.
+    - `separate_cluster` tells running clusters with one ID apart. It is 0 for the first, and for stopped members.
+    - `is_rebootstrapped` is true if the member left this cluster for a separate one that has fewer revisions.
     - `predates_rebootstrap` is true if the member's data predates a suspected re-bootstrap of its peers.
     - `has_unknown_history` is true if the member's records could not be compared with those of the cluster.
     - `snapshot_match` is the result of comparing the member's records with the cluster's newest snapshot.
@@ -169,6 +172,7 @@ class MemberAssessment:
     is_leader: bool = False
     is_live: bool = False
     data_cluster_id: int | None = None
+    separate_cluster: int = 0
     is_rebootstrapped: bool = False
     predates_rebootstrap: bool = False
     has_unknown_history: bool = False
@@ -412,7 +416,7 @@ class Assessment:
       cluster may still be running.
     - `written_revisions` excludes ranges skipped by a revision bump.
     - `urgent_actions` lists steps to prevent imminent data loss.
-    - `split_brain_problem` is set if the nodes may run two clusters that cannot be told apart by their IDs.
+    - `responding_clusters` has more than one entry if the nodes run separate clusters. The first is assessed.
     - `stored_control_plane` describes the control plane at the time of the newest snapshot.
     """
 
@@ -439,7 +443,7 @@ class Assessment:
     regression: RevisionRegression | None = None
     server: DistributionServer | None = None
     committed_revision: int = 0
-    split_brain_problem: str = ""
+    responding_clusters: tuple[RespondingCluster, ...] = ()
     stored_control_plane: ControlPlaneFacts | None = None
     is_store_unrelated: bool = False
     store_ownership: StoreOwnership = StoreOwnership()
@@ -490,7 +494,22 @@ class Assessment:
             m.name for m in self.foreign_members if m.predates_rebootstrap or (m.revision or 0) > cluster_revision
         ]:
             return f"POSSIBLE DATA LOSS: the running cluster may be missing data that is stored on {', '.join(ahead)}"
+        if len(self.responding_clusters) > 1:
+            return f"the nodes run {len(self.responding_clusters)} separate clusters"
         return "the members have conflicting data" if self.data_conflict else ""
+
+    @property
+    def split_brain_problem(self) -> str:
+        """A description of the separate clusters that the nodes run, with advice. It is empty if there is only one."""
+        clusters = self.responding_clusters
+        if len(clusters) < 2:
+            return ""
+        return hint(
+            describe_clusters(clusters),
+            save_each_hint(clusters),
+            "To restore the file with the data that you want to keep on all nodes, run:",
+            ShellCommand("etcd-dr restore FILE"),
+        )
 
     @property
     def voters(self) -> tuple[MemberAssessment, ...]:

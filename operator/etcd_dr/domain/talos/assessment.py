@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from etcd_dr.domain.cluster import Member, format_etcd_id
+from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.owners import OwningController
@@ -21,7 +21,6 @@ from etcd_dr.domain.recovery.inspection.platform import AssessmentRules, choose_
 from etcd_dr.domain.talos.new_machines import pair_machines
 from etcd_dr.domain.talos.reports import maintenance_machine, talos_report
 from etcd_dr.errors import Failure, NodeFault
-from etcd_dr.hints import ShellCommand, hint
 
 
 class TalosAssessmentRules(AssessmentRules):
@@ -83,20 +82,3 @@ class TalosAssessmentRules(AssessmentRules):
 
     def find_owners(self, assessment: Assessment) -> tuple[OwningController, ...]:
         return ()
-
-    def detect_split_brain(self, members: Sequence[MemberAssessment]) -> str:
-        member_ids_by_node = {}
-        for member in members:
-            if (talos := talos_report(member.report)) is not None and talos.listed_ids:
-                member_ids_by_node[member.node] = talos.listed_ids
-        if len(set(member_ids_by_node.values())) < 2:
-            return ""
-        details = "; ".join(
-            f"{node} lists {', '.join(map(format_etcd_id, ids))}" for node, ids in member_ids_by_node.items()
-        )
-        return hint(
-            f"the nodes have different member lists, so there may be two clusters ({details})",
-            "Save a snapshot of each cluster:",
-            ShellCommand("etcd-dr snapshot save --endpoint NODE"),
-            "Then decide which cluster to keep, and manually wipe the nodes of the other cluster.",
-        )

@@ -7,7 +7,7 @@
   rejected because they do not run etcd.
 - Talos restores with an empty cluster token, so IDs depend only on the peer URLs. All old member data must therefore be
   wiped. If a node cannot be inspected, the user must declare it lost before a new cluster is created.
-- If the member lists differ, the nodes may belong to two clusters, so none is wiped and the user must intervene.
+- If the nodes run separate clusters, nothing is recommended, and only a new cluster on all nodes is offered.
 - Talos in a container cannot wipe or reboot its node (Talos Docker guide, "Caveats"), so manual steps are shown
   instead.
 """
@@ -255,7 +255,6 @@ def check_new_cluster_preconditions(assessment: Assessment, planned: NewMembers,
         return Preconditions(obstacle)
     containers = _check_can_wipe(wipes.members_to_wipe(assessment, planned))
     obstacles = [
-        assessment.split_brain_problem,
         *_machine_type_obstacles(assessment),
         *(_uninspected_data_obstacles(assessment) if planned.members else ()),
         planned.preconditions.obstacle,

@@ -406,10 +406,6 @@ class TalosReport:
         return self.service("etcd") or ServiceReport("etcd", state="")
 
     @property
-    def listed_ids(self) -> tuple[int, ...]:
-        return tuple(sorted(member.id for member in self.members.value or ()))
-
-    @property
     def launch(self) -> LaunchConfig | None:
         name = mapping_or_empty(self.etcd_spec.value).get("name")
         hosts = self.advertised_addresses

@@ -7,7 +7,6 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
-from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.members.observation import NOT_PROBED, Observation, ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.platforms import TALOS
@@ -57,7 +56,6 @@ def node(
     free: int = 1 << 40,
     machine_type: str = "controlplane",
     service_state: str = "Preparing",
-    listed_ids: Sequence[int] = (),
     size: int = 1 << 40,
     etcd_free: int | None = None,
     tag: str = "v1.13.9",
@@ -82,7 +80,7 @@ def node(
         data_directory=ProbeResult(data),
         mounts=ProbeResult(mounts),
         etcd_volume=ProbeResult({"type": "partition"}) if etcd_free else NOT_PROBED,
-        members=ProbeResult(tuple(Member(member_id, "", (), ()) for member_id in listed_ids)),
+        members=ProbeResult(()),
     )
     return NodeInspection(address, f"talos {address}", ProbeResult(report_from_talos(talos)))
 

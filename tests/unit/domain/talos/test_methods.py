@@ -280,22 +280,6 @@ def test_wipe_requires_a_partition_label() -> None:
         TalosWipe(id="1", phase=0, title="", why="", check="", labels=())
 
 
-def test_conflicting_member_lists_block_recovery() -> None:
-    """The nodes may belong to two different clusters."""
-    assessment = assess_nodes(node(1, HAS_DATA, listed_ids=(1,)), node(2, HAS_DATA, listed_ids=(2,)))
-
-    candidates = candidates_for(assessment)
-
-    assert not any(candidate.is_recommended for candidate in candidates)
-    assert "there may be two clusters" in candidate_for(assessment, RecoveryMethod.NOTHING).obstacle
-    assert not any(
-        candidate.is_possible
-        for candidate in candidates
-        if candidate.method
-        in (RecoveryMethod.START, RecoveryMethod.REPLACE, RecoveryMethod.REBUILD, RecoveryMethod.RESTORE)
-    )
-
-
 def test_recommends_nothing_if_a_stopped_node_has_force_new_cluster() -> None:
     assessment = serving_cluster(*TWO_INTACT_NODES, failed_node(3, forced=True), third=MemberVerdict.DOWN)
 

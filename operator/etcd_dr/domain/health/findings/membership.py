@@ -308,8 +308,8 @@ def unmonitored(check: ClusterCheck) -> Iterator[RuleMatch]:
     )
 )
 def members_without_nodes(observation: HostsObservation) -> Iterator[RuleMatch]:
-    if any(node.etcd is None for node in observation.nodes):
-        return  # The member may run on a node that could not be inspected.
+    if observation.several_clusters or any(node.etcd is None for node in observation.nodes):
+        return  # The member may run in another cluster, or on a node that could not be inspected.
 
     # etcd 3.6 lists removed members that remain in its database. Skip them, because removing one crashes all members.
     stale_members = [
@@ -361,6 +361,7 @@ def members_without_nodes(observation: HostsObservation) -> Iterator[RuleMatch]:
 def node_without_member(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     if (
         not observation.members
+        or observation.several_clusters
         or node.etcd is None
         or not node.etcd.settings
         or observation.member_of(node) is not None

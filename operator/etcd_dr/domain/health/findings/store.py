@@ -408,11 +408,12 @@ def older_than_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
     Revisions normally never decrease, so a cluster whose revision is lower than that of a snapshot has lost data. The
     finding remains even if another snapshot is taken or the cluster gets a new ID.
 
-    The rule is skipped if the cluster has no quorum, because an unreachable member may have the missing data.
+    The rule is skipped if the cluster has no quorum or another cluster responds, because an unreachable member or the
+    other cluster may have the missing data.
     """
     facts = check.snapshots
     statuses = [status for _, status in check.view.statuses]
-    if facts is None or not statuses or not check.quorum.verdict.has_quorum:
+    if facts is None or not statuses or not check.quorum.verdict.has_quorum or check.view.is_split:
         return
     if not all(status.revision for status in statuses):  # The Talos API reports no revision.
         yield from _shorter_raft_log(facts, max(status.raft_applied_index for status in statuses), now=check.now)

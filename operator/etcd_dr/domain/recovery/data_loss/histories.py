@@ -100,9 +100,9 @@ def _cluster_members(assessment: Assessment) -> list[MemberAssessment]:
 
 
 def _diverged_histories(assessment: Assessment) -> list[DataHistory]:
-    groups: dict[tuple[int | None, bool], list[MemberAssessment]] = {}
+    groups: dict[tuple[int | None, int], list[MemberAssessment]] = {}
     for member in diverged_members(assessment):
-        groups.setdefault((member.data_cluster_id, member.is_rebootstrapped), []).append(member)
+        groups.setdefault((member.data_cluster_id, member.separate_cluster), []).append(member)
     return [DataHistory.of(members, cluster_id) for (cluster_id, _), members in groups.items()]
 
 

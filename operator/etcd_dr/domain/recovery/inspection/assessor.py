@@ -298,7 +298,7 @@ def _build_assessment(
         diagnostic_steps=quorum.diagnostic_steps,
         etcd_version=_etcd_version(inputs, members),
         stored_control_plane=inputs.snapshots[-1].control_plane if inputs.snapshots else None,
-        split_brain_problem=cluster.inputs.platform.inspection.detect_split_brain(members),
+        responding_clusters=cluster.view.clusters,
         highest_observed_revision=_highest_observed_revision(inputs, members),
         last_alive_at=inputs.at if evidence.has_quorum else _last_alive_at(inputs, members),
         notes=notes,

@@ -181,7 +181,7 @@ def evaluate_member(row: MemberAssessment, cluster: ClusterEvidence) -> MemberAs
     if row.observation is not None and row.observation.latest_status is not None:
         evaluator.evaluate_live(row.observation, row.observation.latest_status)
     elif row.foreign_observation is not None and row.foreign_observation.latest_status is not None:
-        evaluator.evaluate_foreign(row.foreign_observation.latest_status)
+        evaluator.evaluate_foreign(row.foreign_observation.endpoint, row.foreign_observation.latest_status)
     elif row.report is not None:
         evaluator.evaluate_inspected(row.report)
     else:
@@ -299,21 +299,23 @@ class _MemberEvaluator:
             database_bytes=status.db_size_bytes,
         )
 
-    def evaluate_foreign(self, status: MemberStatus) -> None:
+    def evaluate_foreign(self, endpoint: str, status: MemberStatus) -> None:
         self._record_contradiction(
             UserDeclaration.INTACT, f"it responds as a member of etcd cluster {format_etcd_id(status.cluster_id)}"
         )
         self._read_status(status)
-        is_rebootstrapped = status.cluster_id == self._cluster.cluster_id
-        self._result = replace(self._result, is_live=True, is_rebootstrapped=is_rebootstrapped)
-        if is_rebootstrapped:
-            self._mark_foreign(
-                f"the member is running as a separate cluster at revision {status.revision}. The cluster ID is the "
-                "same, but its member list contains none of the other members. The member was either bootstrapped "
-                "again with empty data or started with --force-new-cluster"
-            )
-        else:
+        clusters = [cluster for cluster in self._cluster.view.clusters if cluster.cluster_id == status.cluster_id]
+        number = next(number for number, cluster in enumerate(clusters) if endpoint in cluster.endpoints)
+        self._result = replace(self._result, is_live=True, separate_cluster=number)
+        if status.cluster_id != self._cluster.cluster_id:
             self._mark_id_mismatch(status.cluster_id, "the member belongs to")
+            return
+        self._result = replace(self._result, is_rebootstrapped=clusters[number].has_split_from(clusters[0]))
+        revision = f" at revision {status.revision}" if status.revision else ""
+        self._mark_foreign(
+            f"the member is running as a separate cluster{revision}. This member or the others were restored "
+            "separately, bootstrapped again with empty data, or started with --force-new-cluster"
+        )
 
     def _mark_id_mismatch(self, cluster_id: int, subject: str) -> None:
         revision = self._result.revision

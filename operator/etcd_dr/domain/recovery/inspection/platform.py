@@ -49,10 +49,6 @@ class AssessmentRules(ABC):
         """Return any evidence that the platform bootstrapped the running cluster after `data` was created."""
 
     @abstractmethod
-    def detect_split_brain(self, members: Sequence[MemberAssessment]) -> str:
-        """Return any evidence of two clusters that the members' cluster IDs do not reveal."""
-
-    @abstractmethod
     def urgent_actions(self, members: Sequence[MemberAssessment]) -> tuple[str, ...]:
         """Return the steps that keep the platform from causing further data loss before the recovery."""
 
@@ -113,9 +109,6 @@ class ShellAssessmentRules(AssessmentRules):
         return member.data_cluster_id
 
     def detect_later_bootstrap(self, inputs: AssessmentInput, data: DataState) -> str:
-        return ""
-
-    def detect_split_brain(self, members: Sequence[MemberAssessment]) -> str:
         return ""
 
     def urgent_actions(self, members: Sequence[MemberAssessment]) -> tuple[str, ...]:

@@ -132,7 +132,7 @@ def _continues(later: MemberAssessment, earlier: MemberAssessment) -> bool:
 
 
 def _classify(member: MemberAssessment, reference: MemberAssessment, *, has_quorum: bool) -> MemberAssessment:
-    if member is reference or member.is_rebootstrapped:
+    if member is reference or member.separate_cluster:
         return member
     match = compare_samples(member.records, reference.records)
     if match is ClusterMatch.UNKNOWN and _is_serving(member, has_quorum=has_quorum):

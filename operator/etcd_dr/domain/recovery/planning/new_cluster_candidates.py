@@ -317,16 +317,16 @@ def _diverged_rebuild_candidates(situation: RecoverySituation) -> Iterator[Candi
         is_requested = member.name == situation.options.member
         return is_requested, member.snapshot_match is not ClusterMatch.DIFFERENT, member.revision or 0
 
-    best: dict[tuple[int | None, bool], MemberAssessment] = {}
+    best: dict[tuple[int | None, int], MemberAssessment] = {}
     for member in diverged_members(assessment):
-        current_best = best.get((member.data_cluster_id, member.is_rebootstrapped))
+        current_best = best.get((member.data_cluster_id, member.separate_cluster))
         is_unreadable = member.revision is None and member.data is not None and bool(member.data.damage)
         if (
             member.node
             and not is_unreadable
             and (current_best is None or preference(member) > preference(current_best))
         ):
-            best[member.data_cluster_id, member.is_rebootstrapped] = member
+            best[member.data_cluster_id, member.separate_cluster] = member
     for source in best.values():
         yield _candidate_from_member(
             situation,

@@ -45,7 +45,10 @@ def describe_remaining_data(assessment: Assessment) -> str:
 def missing_source_error(assessment: Assessment, store_error: ConfigError) -> ConfigError:
     """Return the error for a restore without a store, which states what is damaged and what could be restored."""
     advice = describe_remaining_data(assessment)
-    if _has_lost_all_data(assessment):
+    if assessment.split_brain_problem:
+        problem, _, advice = assessment.split_brain_problem.partition("\n")
+        advice = hint(advice, "To list the other recovery methods, run:", ShellCommand("etcd-dr recover assess"))
+    elif _has_lost_all_data(assessment):
         problem = "no member has complete data"
     elif assessment.regression is not None:
         problem = assessment.regression.finding

@@ -173,6 +173,8 @@ def is_stray_member(assessment: Assessment, member: MemberAssessment) -> bool:
         or cluster_revision is None
     ):
         return False
+    if member.separate_cluster:
+        return member.is_rebootstrapped
     return member.revision < cluster_revision and not member.predates_rebootstrap
 
 

@@ -12,7 +12,7 @@ from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.talos.findings import rule
 from etcd_dr.domain.talos.observation import TalosObservation
 from etcd_dr.domain.text import format_count
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import hint
 
 
 @rule.cluster(QUORUM_LOST)
@@ -42,29 +42,17 @@ def quorum_lost(observation: TalosObservation) -> Iterator[RuleMatch]:
         "etcd.views_differ",
         "critical",
         "`talosctl etcd members` shows different members on different nodes.",
-        "Bootstrapping twice creates two clusters. Take a snapshot of both, keep one cluster, and wipe the "
-        "nodes of the other. Do not wipe both.",
-        "The member IDs that each node reports locally (EtcdMemberList with query_local).",
+        "Bootstrapping twice creates two clusters. Do not wipe any node. Save each cluster, then choose the data to "
+        "keep. See `etcd-dr docs runbooks/members`.",
+        "The member IDs that each node reports locally (EtcdMemberList with query_local), and `cluster.several_ids`.",
     )
 )
 def differing_views(observation: TalosObservation) -> Iterator[RuleMatch]:
-    """Report nodes whose member lists have no member in common.
-
-    Smaller differences are reported as `members.lists_differ`. Members are compared by ID, because their names are
-    temporarily empty after a reboot (siderolabs/talos#13797).
-    """
-    views = {
-        node.address: frozenset(member.id for member in node.members.value)
-        for node in observation.control_planes
-        if node.members.value
-    }
-    if len(views) > 1 and not frozenset.intersection(*views.values()):
-        yield RuleMatch(
-            "the members belong to different clusters",
-            hint(
-                "Bootstrapping twice creates two clusters. You must decide which one to keep. Before you change "
-                "anything, take a snapshot of each cluster:",
-                ShellCommand("etcd-dr snapshot save --endpoint NODE"),
-            ),
-            evidence={address: comma_separated(sorted(map(format_etcd_id, ids))) for address, ids in views.items()},
-        )
+    """Add each node's member list to the health check's finding of separate clusters."""
+    if (finding := observation.several_clusters) is not None:
+        views = {
+            node.address: comma_separated(sorted(format_etcd_id(member.id) for member in node.members.value))
+            for node in observation.control_planes
+            if node.members.value
+        }
+        yield RuleMatch(finding.summary, finding.next_step, evidence=views)

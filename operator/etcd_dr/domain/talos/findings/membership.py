@@ -128,6 +128,8 @@ def learner(observation: TalosObservation) -> Iterator[RuleMatch]:
     Before 1.15, Talos tries to promote a learner only for ten minutes (siderolabs/talos#13710). Later releases retry
     without a limit, and restart the join of an interrupted learner (controllers/etcd/membership.go, reconcileLearner).
     """
+    if observation.several_clusters:
+        return  # The advice is to wipe the learner's node, which may now run another cluster.
     voter = next(
         (node.host for node in observation.reachable if node.status.value and not node.status.value.is_learner), "VOTER"
     )
