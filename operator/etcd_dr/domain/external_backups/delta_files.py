@@ -13,13 +13,14 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from etcd_dr.domain.backup_names import parse_backup_name
+from etcd_dr.domain.backup_names import FIRST_ETCD_RELEASE, parse_backup_name
 from etcd_dr.domain.external_backups.scan_plan import ListedBackupFile
 from etcd_dr.domain.text import format_count
 
 _DELTA_NAME = re.compile(r"Incr-(\d{1,19})-(\d{1,19})-(\d{9,10})(?!\d).*", re.ASCII)
 _UPLOAD_PART = re.compile(r"((?:.*/)?(?:Full|Incr)-\d+-\d+-\d+[^/]*)/\d{10}", re.ASCII)
 """On Google Cloud Storage and Swift, an object is uploaded in numbered parts, which can outlast the upload."""
+_TOOL_NAME = re.compile(r"v[12]|(?:Backup|Full|Incr)-\d.*|\d{10}", re.ASCII)
 _LAYOUT_FOLDERS = re.compile(r"(?:^|/)(?:v2|(?:v1/)?Backup-\d+)$", re.ASCII)
 
 
@@ -43,11 +44,21 @@ class DeltaFile:
 
 def store_of(name: str) -> str:
     """Return the folder that the tool was configured with. It has the files of one cluster, in both layouts."""
-    return _LAYOUT_FOLDERS.sub("", posixpath.dirname(name))
+    return _LAYOUT_FOLDERS.sub("", posixpath.dirname(name)) or ("/" if name.startswith("/") else "")
 
 
 def is_delta_name(name: str) -> bool:
     return _DELTA_NAME.fullmatch(posixpath.basename(name)) is not None
+
+
+def is_tool_name(name: str) -> bool:
+    """Return whether a file or a folder is named like those of etcd-backup-restore."""
+    return _TOOL_NAME.fullmatch(posixpath.basename(name)) is not None
+
+
+def is_snapshot_name(name: str) -> bool:
+    """Return whether a file is named like a full snapshot or a delta."""
+    return parse_backup_name(name).last_revision is not None or is_delta_name(name)
 
 
 def split_deltas(files: Sequence[ListedBackupFile]) -> tuple[list[DeltaFile], list[ListedBackupFile]]:
@@ -98,6 +109,26 @@ def find_chain(deltas: Sequence[DeltaFile], last: DeltaFile) -> list[DeltaFile]:
         if delta.covers(chain[-1].first_revision - 1):
             chain.append(delta)
     return chain
+
+
+def find_bases(last: DeltaFile, names: Iterable[str]) -> list[str]:
+    """Return the full snapshots that may lead to a delta. The most recent one at the time of the delta is first."""
+    bases = []
+    for name in names:
+        facts = parse_backup_name(name)
+        if facts.last_revision is None or facts.taken_at is None or store_of(name) != last.store:
+            continue
+        if facts.last_revision <= last.last_revision:
+            bases.append((facts.taken_at <= last.written_at, facts.taken_at, name))
+    return [name for _, _, name in sorted(bases, reverse=True)]
+
+
+def drop_superseded_deltas(names: Sequence[str]) -> list[str]:
+    """Omit all deltas except the last one of each folder, which stands for the others. Omit upload parts too."""
+    deltas, others = split_deltas([ListedBackupFile(name, 1, FIRST_ETCD_RELEASE) for name in names])
+    last = {delta.store: delta for delta in sorted(deltas, key=lambda delta: (delta.written_at, delta.last_revision))}
+    kept = {*(file.name for file in others), *(delta.name for delta in last.values())}
+    return [name for name in names if name in kept]
 
 
 def describe_later_deltas(name: str, deltas: Iterable[DeltaFile]) -> str:

@@ -23,10 +23,6 @@ from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.external_backups.delta_events import DeltaRevision, MalformedDelta
 
 
-class RevisionGap(Exception):
-    """A delta starts after the next revision."""
-
-
 class ForeignDelta(Exception):
     """A delta contradicts the known history. The message is a clause that states the evidence."""
 
@@ -118,11 +114,11 @@ class DeltaCheck:
         self.is_linked = False
 
     def add(self, transaction: DeltaRevision) -> bool:
-        """Check the next revision, and return whether it is new. Raises MalformedDelta, RevisionGap or ForeignDelta."""
+        """Check the next revision, and return whether it is new. Raises MalformedDelta or ForeignDelta."""
         history = self._history
         revision = transaction.revision
         if self.last_revision is None and revision > history.revision + 1:
-            raise RevisionGap(revision)
+            raise MalformedDelta(f"it starts at revision {revision}, which differs from its name")
         if self.last_revision is not None and revision != self.last_revision + 1:
             raise MalformedDelta(f"revision {self.last_revision} is followed by revision {revision}")
         self.last_revision = revision

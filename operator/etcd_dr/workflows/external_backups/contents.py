@@ -13,6 +13,7 @@ from etcd_dr.concurrency import DaemonThreadPool
 from etcd_dr.domain.backup_names import series_key
 from etcd_dr.domain.external_backups.candidates import BackupCandidate, DatabaseHeader, find_candidates
 from etcd_dr.domain.external_backups.classification import NameMatch, match_name
+from etcd_dr.domain.external_backups.delta_files import DeltaFile, split_deltas
 from etcd_dr.domain.external_backups.file_kind import BackupContent
 from etcd_dr.domain.external_backups.scan_plan import ListedBackupFile, is_native_database, is_native_file
 from etcd_dr.domain.external_backups.unusable_files import UnusableFile
@@ -54,10 +55,11 @@ class LocationContents:
 
     possible: list[PossibleBackup] = field(default_factory=list)
     unusable: list[UnusableFile] = field(default_factory=list)
+    deltas: list[DeltaFile] = field(default_factory=list)
 
     @property
     def has_one_backup(self) -> bool:
-        if len(self.possible) != 1:
+        if len(self.possible) != 1 or self.deltas:
             return False
         series = frozenset([series_key(self.possible[0].candidate.path)])
         return not any(file.may_be_backup(series) for file in self.unusable)
@@ -67,8 +69,9 @@ def read_contents(
     location: BackupLocation, listing: Listing, *, prefix: str, dependencies: UnwrapDependencies
 ) -> LocationContents:
     """`listing` is that of the location, or a part of it. `prefix` is the path of an archive within the search."""
-    contents = LocationContents()
-    candidates = find_candidates((file for file in listing.files if not is_native_file(file.name)), prefix=prefix)
+    deltas, files = split_deltas([file for file in listing.files if not is_native_file(file.name)])
+    contents = LocationContents(deltas=deltas)
+    candidates = find_candidates(files, prefix=prefix)
     for candidate, head in zip(candidates, _inspect_heads(location, candidates, dependencies), strict=True):
         name = location.name_of(candidate.name)
         if candidate.member is not None:
@@ -98,7 +101,7 @@ def read_contents(
 
 def find_probable_backup(location: BackupLocation, *, dependencies: UnwrapDependencies) -> BackupCandidate | None:
     """Return a recent file that appears to be a backup, for a hint. It reads only the first bytes of a few files."""
-    files = (file for file in location.listing.files if not is_native_file(file.name))
+    _, files = split_deltas([file for file in location.listing.files if not is_native_file(file.name)])
     candidates = find_candidates(files)[:_MAX_SAMPLED_FILES]
     for candidate, head in zip(candidates, _inspect_heads(location, candidates, dependencies), strict=True):
         kind = head.kind if isinstance(head, FileHead) else None

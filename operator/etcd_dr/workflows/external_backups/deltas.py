@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from itertools import chain
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
 from etcd_dr import boltdb
 from etcd_dr.boltdb.all_versions import iter_all_versions
@@ -28,28 +28,27 @@ from etcd_dr.domain.external_backups.delta_history import (
     DeltaHistory,
     ForeignDelta,
     ForkedHistory,
-    RevisionGap,
     SnapshotIndex,
 )
 from etcd_dr.domain.external_backups.file_kind import HEAD_BYTES, detect_file_kind
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.domain.text import escape_unprintable, format_count, format_timestamp
-from etcd_dr.errors import FileUnreadable, SnapshotAmbiguous, SnapshotDamaged, StoreError, UnsupportedFormat
+from etcd_dr.errors import EtcdDrError, FileUnreadable, SnapshotAmbiguous, SnapshotDamaged, UnsupportedFormat
 from etcd_dr.hints import hint
 from etcd_dr.ports.files import ScratchFile
 from etcd_dr.workflows.changes.build import append_changes
 from etcd_dr.workflows.external_backups.identify import read_head
+from etcd_dr.workflows.external_backups.sources import BackupLocation
 from etcd_dr.workflows.external_backups.unwrap import UnwrapDependencies, read_chunks
 
 _Item = TypeVar("_Item")
 
 _BATCH_BYTES = 4 << 20
-
-
-class DeltaLocation(Protocol):
-    def name_of(self, name: str) -> str: ...
-
-    def read(self, name: str) -> AbstractContextManager[Iterator[bytes]]: ...
+_OTHER_COPY = "Look for an intact copy of the file in other copies of the store."
+_OTHER_HISTORY = (
+    "The file is from another cluster, or from another history of this cluster. To use that history, specify its last "
+    "Incr-… file."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +96,7 @@ class AppliedDeltas:
 @dataclass(frozen=True, slots=True)
 class RejectedDelta:
     delta: DeltaFile
-    reason: str
+    error: EtcdDrError
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +111,7 @@ class DeltaOutcome:
 def apply_deltas(
     base: DeltaBase,
     deltas: Sequence[DeltaFile],
-    location: DeltaLocation,
+    location: BackupLocation,
     *,
     until: DeltaFile | None = None,
     dependencies: UnwrapDependencies,
@@ -234,7 +233,7 @@ class _StagedChanges:
 class _DeltaReader:
     base: DeltaBase
     deltas: list[DeltaFile]
-    location: DeltaLocation
+    location: BackupLocation
     history: DeltaHistory
     staged: _StagedChanges
     dependencies: UnwrapDependencies
@@ -254,16 +253,16 @@ class _DeltaReader:
                 continue
             try:
                 self._read(delta)
-            except RevisionGap:
-                self.unreadable.append(RejectedDelta(delta, "it lacks the first revisions that its name states"))
             except MalformedDelta as error:
-                self.unreadable.append(RejectedDelta(delta, f"it is damaged: {error}"))
-            except (SnapshotDamaged, UnsupportedFormat, FileUnreadable, StoreError) as error:
-                self.unreadable.append(RejectedDelta(delta, error.message))
+                message = f"the delta snapshot is damaged: {error}"
+                self.unreadable.append(self._reject(delta, SnapshotDamaged, message, _OTHER_COPY))
+            except (SnapshotDamaged, UnsupportedFormat, FileUnreadable) as error:
+                self.unreadable.append(RejectedDelta(delta, error))
             except ForeignDelta as error:
                 if isinstance(error, ForkedHistory) and delta.store in self.linked_stores:
                     raise self._fork_error(delta, error.revision) from error
-                self.foreign.append(RejectedDelta(delta, f"it does not continue the snapshot: {error}"))
+                message = f"the delta snapshot does not continue the chosen backup: {error}"
+                self.foreign.append(self._reject(delta, SnapshotAmbiguous, message, _OTHER_HISTORY))
             self.staged.discard()
 
     def _read(self, delta: DeltaFile) -> None:
@@ -280,7 +279,7 @@ class _DeltaReader:
                     at = max(FIRST_ETCD_RELEASE, min(transaction.received_at, delta.written_at)).astimezone(UTC)
                     if check.add(transaction):
                         self.staged.add(transaction.encode_events(), at)
-            except (MalformedDelta, RevisionGap, ForeignDelta):
+            except (MalformedDelta, ForeignDelta):
                 for _ in transactions:  # The evidence counts only if the checksum matches.
                     pass
                 raise
@@ -315,11 +314,16 @@ class _DeltaReader:
             head = read_head(stored)
             kind = detect_file_kind(head=head[:HEAD_BYTES], tail=b"", size_bytes=len(head))
             chunks: Iterator[bytes] = chain([head], stored)
+            name = self.location.name_of(delta.name)
             if kind.is_compressed:
                 stage = StageFacts(name=kind.format.value)
-                chunks = self.dependencies.decoder.decompress(chunks, stage=stage, subject=delta.name)
+                chunks = self.dependencies.decoder.decompress(chunks, stage=stage, subject=name)
             elif kind.is_layer or kind.is_encrypted:
-                raise UnsupportedFormat(f"it is {kind.description}, so it must be extracted first")
+                raise UnsupportedFormat(
+                    f"the delta snapshot is {kind.description}",
+                    subject=name,
+                    next_step="Decrypt or extract the Incr-… files, and keep their names.",
+                )
             yield _until_cancelled(chunks, self.dependencies.context.raise_if_cancelled)
 
     def _read_parts(self, delta: DeltaFile) -> Generator[bytes]:
@@ -328,23 +332,27 @@ class _DeltaReader:
                 yield from chunks
 
     def report(self) -> tuple[RejectedDelta, ...]:
-        """Return the rejected deltas that matter, oldest first. Those after a gap share one entry."""
+        """Return the rejected deltas that matter. Those after a gap share one entry."""
         revision = self.history.revision
-        taken_at = self.base.taken_at
-        unreadable = [rejected for rejected in self.unreadable if rejected.delta.last_revision > revision]
         foreign = (rejected.delta for rejected in self.foreign)
-        later = set(find_later_deltas(foreign, revision=revision, taken_at=taken_at))
-        reported = [*unreadable, *(rejected for rejected in self.foreign if rejected.delta in later)]
+        later = set(find_later_deltas(foreign, revision=revision, taken_at=self.base.taken_at))
+        reported = [rejected for rejected in self.unreadable if rejected.delta.last_revision > revision]
+        reported += (rejected for rejected in self.foreign if rejected.delta in later)
         if self.after_gap:
-            first = self.after_gap[0]
-            reason = f"no usable delta snapshot has revision {revision + 1}"
-            if more := len(self.after_gap) - 1:
-                highest = max(delta.last_revision for delta in self.after_gap)
-                reason += (
-                    f", so {format_count(more, 'later delta snapshot')} up to revision {highest} cannot be used either"
-                )
-            reported.append(RejectedDelta(first, reason))
+            reported.append(self._describe_gap(revision + 1))
         return tuple(reported)
+
+    def _describe_gap(self, missing_revision: int) -> RejectedDelta:
+        first, *others = self.after_gap
+        message = f"no usable delta snapshot has revision {missing_revision}, which precedes this one"
+        if others:
+            highest = max(delta.last_revision for delta in self.after_gap)
+            message += f" and {format_count(len(others), 'later delta snapshot')}, up to revision {highest}"
+        next_step = f"Look for an intact Incr-… file with revision {missing_revision} in other copies of the store."
+        return self._reject(first, FileUnreadable, message, next_step)
+
+    def _reject(self, delta: DeltaFile, error_type: type[EtcdDrError], message: str, next_step: str) -> RejectedDelta:
+        return RejectedDelta(delta, error_type(message, subject=self.location.name_of(delta.name), next_step=next_step))
 
     def _fork_error(self, delta: DeltaFile, revision: int) -> SnapshotAmbiguous:
         rival = next(other for other in self.staged.deltas if other.last_revision >= revision)

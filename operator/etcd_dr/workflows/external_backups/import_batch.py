@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
+from etcd_dr.domain.external_backups.delta_files import drop_superseded_deltas
 from etcd_dr.domain.external_backups.scan_plan import ListedBackupFile, with_utc_offsets
 from etcd_dr.errors import EtcdDrError, FileUnreadable
 from etcd_dr.workflows.external_backups.import_file import (
@@ -43,7 +44,7 @@ def import_batch(
     imported: list[tuple[str, ImportOutcome]] = []
     rejected: list[tuple[str, EtcdDrError]] = []
     requests = _requests_by_file(request, _stat_files(paths))
-    for file in paths:
+    for file in map(Path, drop_superseded_deltas([str(path) for path in paths])):
         catalog = read_catalog(archive)
         try:
             outcome = import_file(file, requests.get(str(file), request), catalog, dependencies=dependencies)
@@ -59,7 +60,7 @@ def import_batch(
         requests = _requests_by_file(
             request, (ListedBackupFile(entry.key, entry.size_bytes, entry.modified_at) for entry in objects)
         )
-        object_keys = [entry.key for entry in objects] if is_prefix else [key]
+        object_keys = drop_superseded_deltas([entry.key for entry in objects]) if is_prefix else [key]
         for object_key in object_keys:
             catalog = read_catalog(archive)
             try:
@@ -67,7 +68,7 @@ def import_batch(
                     object_key, requests.get(object_key, request), catalog, dependencies=dependencies
                 )
                 imported.append((object_key, outcome))
-            except NOT_A_SNAPSHOT as error:
+            except (*NOT_A_SNAPSHOT, FileUnreadable) as error:
                 if object_key == key:
                     raise
                 rejected.append((object_key, error))

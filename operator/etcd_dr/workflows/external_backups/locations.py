@@ -9,12 +9,13 @@ import stat
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import cached_property, partial
 from itertools import chain, islice
 from pathlib import Path, PurePosixPath
 
+from etcd_dr.domain.external_backups.delta_files import is_snapshot_name, is_tool_name, store_of
 from etcd_dr.domain.external_backups.file_kind import HEAD_BYTES, BackupContent
 from etcd_dr.domain.external_backups.scan_plan import ListedBackupFile
 from etcd_dr.errors import FileUnreadable, ObjectMissing, StoreError, StoreUnreachable
@@ -40,19 +41,28 @@ class BackupPlace:
 
     `entry` is the rest of a path that continues inside an archive, as in `backup.tar.gz/etcd/snapshot.db`.
     `to_argument` turns a URL into an argument for a command, by adding the settings of its bucket.
+    For a file of etcd-backup-restore, `tool_file` has the location of the tool's other files, and its name there.
     """
 
     name: str
     content: BackupSource | BackupLocation
     entry: str = ""
     to_argument: Callable[[str], str] = str
+    tool_file: tuple[BackupLocation, str] | None = None
 
 
 def locate_file(path: Path) -> BackupPlace:
     archive = next(filter(os.path.isfile, path.parents), None)
     if archive is None:
-        return BackupPlace(str(path), BackupSource(path, str(path)))
+        return BackupPlace(str(path), BackupSource(path, str(path)), tool_file=_locate_tool_file(path))
     return BackupPlace(str(path), BackupSource(archive, str(archive)), entry=str(path.relative_to(archive)))
+
+
+def _locate_tool_file(path: Path) -> tuple[BackupLocation, str] | None:
+    if not is_snapshot_name(path.name) or not os.path.lexists(path):
+        return None
+    folder = Path(store_of(str(path)))
+    return BackupDirectory(folder, select=is_tool_name), str(path.relative_to(folder))
 
 
 def locate_path(path: Path, *, has_wal_dir: bool = False) -> BackupPlace:
@@ -68,11 +78,21 @@ def locate_path(path: Path, *, has_wal_dir: bool = False) -> BackupPlace:
         is_part = is_database and (has_wal_dir or any(member.glob("wal/*.wal")))
     if is_part:
         return BackupPlace(str(path), BackupDirectory(member, folders=_MEMBER_FOLDERS))
-    return BackupPlace(str(path), BackupDirectory(path)) if is_directory else locate_file(path)
+    if is_directory:
+        return BackupPlace(str(path), BackupDirectory(path), tool_file=_locate_tool_file(path))
+    return locate_file(path)
 
 
 def locate_key(store: ReadableStore, key: str, cleanup: ExitStack, dependencies: UnwrapDependencies) -> BackupPlace:
     """Interpret a key as `locate_path` does a path. A downloaded file is deleted when `cleanup` is closed."""
+    place = _locate_key(store, key, cleanup, dependencies)
+    if place.entry or not is_snapshot_name(key):
+        return place
+    folder = store_of(key)
+    return replace(place, tool_file=(BackupBucket(store, folder, dependencies), key.removeprefix(folder).lstrip("/")))
+
+
+def _locate_key(store: ReadableStore, key: str, cleanup: ExitStack, dependencies: UnwrapDependencies) -> BackupPlace:
     name = store.url(key)
     member, separator, part = f"/{key}".removesuffix("/db").rpartition("/")
     if separator and part in _MEMBER_FOLDERS:
@@ -94,11 +114,22 @@ def locate_key(store: ReadableStore, key: str, cleanup: ExitStack, dependencies:
 
 
 class BackupDirectory:
-    """A local directory, or only some of its `folders`. Symbolic links are followed."""
+    """A local directory, or only some of its `folders`. Symbolic links are followed.
+
+    `select` decides by its name whether a file or a folder is visited.
+    """
 
     is_remote = False
 
-    def __init__(self, path: Path, *, folders: Sequence[str] = ("",), max_files: int = MAX_FILES) -> None:
+    def __init__(
+        self,
+        path: Path,
+        *,
+        folders: Sequence[str] = ("",),
+        select: Callable[[str], bool] = lambda _: True,
+        max_files: int = MAX_FILES,
+    ) -> None:
+        self._select = select
         self.path = path
         self.name = str(path)
         self._folders = folders
@@ -130,7 +161,8 @@ class BackupDirectory:
             try:
                 with os.scandir(self.path / folder) as entries:
                     for entry in entries:
-                        yield self._visit(posixpath.join(folder, entry.name), entry, pending)
+                        if self._select(entry.name):
+                            yield self._visit(posixpath.join(folder, entry.name), entry, pending)
             except OSError as error:
                 if not folder:
                     raise _read_error(self.path, error) from error

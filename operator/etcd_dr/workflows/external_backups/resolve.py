@@ -2,6 +2,7 @@
 
 - A file is that backup, and so is a `member` directory.
 - From any other directory, an archive or a prefix in a bucket, the newest intact backup is chosen by its content.
+- The delta snapshots of etcd-backup-restore are applied to it (`delta_source.py`).
 - Everything that may be newer and cannot be used is returned by name, so that the caller can stop.
 - If the backups are from several clusters or histories, the user must choose.
 """
@@ -10,13 +11,15 @@ from __future__ import annotations
 
 import posixpath
 import shlex
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, nullcontext
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from etcd_dr import boltdb
 from etcd_dr.domain.external_backups.candidates import BackupCandidate, ExaminedBackup, newest_backups
+from etcd_dr.domain.external_backups.delta_files import DeltaFile, is_delta_name, is_snapshot_name
 from etcd_dr.domain.external_backups.member_entries import MemberEntries, split_members
 from etcd_dr.domain.external_backups.scan_plan import is_native_file
 from etcd_dr.domain.external_backups.unusable_files import UnusableFile
@@ -26,6 +29,12 @@ from etcd_dr.errors import EtcdDrError, FileUnreadable, SnapshotAmbiguous, Unsup
 from etcd_dr.hints import hint
 from etcd_dr.workflows.external_backups.archives import BackupArchive, open_archive
 from etcd_dr.workflows.external_backups.contents import native_store_error, read_contents
+from etcd_dr.workflows.external_backups.delta_source import (
+    continue_chosen,
+    describe_ignored_deltas,
+    no_full_snapshot_error,
+    open_delta,
+)
 from etcd_dr.workflows.external_backups.locations import BackupPlace, locate_path
 from etcd_dr.workflows.external_backups.members import open_member
 from etcd_dr.workflows.external_backups.sources import BackupLocation, BackupSource, Listing
@@ -107,10 +116,10 @@ def resolve_backup(place: Path | BackupPlace, options: SearchOptions) -> Iterato
         place = locate_path(place, has_wal_dir=options.wal_dir is not None)
     with ExitStack() as stack:
         resolver = _Resolver(place, options, stack)
-        if isinstance(place.content, BackupSource):
-            resolved = resolver.open_file(place.content, place.entry)
+        if place.tool_file is not None:
+            resolved = resolver.open_tool_file(*place.tool_file, partial(resolver.open_content, place.content))
         else:
-            resolved = resolver.choose(place.content, place.content.listing)
+            resolved = resolver.open_content(place.content)
         member = resolved.source.member
         yield resolved if member is None else replace(resolved, warnings=(*resolved.warnings, *member.warnings))
 
@@ -120,6 +129,25 @@ class _Resolver:
     place: BackupPlace
     options: SearchOptions
     stack: ExitStack
+
+    def open_content(self, content: BackupSource | BackupLocation) -> ResolvedBackup:
+        if isinstance(content, BackupSource):
+            return self.open_file(content, self.place.entry)
+        return self.choose(content, content.listing)
+
+    def open_tool_file(
+        self, location: BackupLocation, name: str, open_alone: Callable[[], ResolvedBackup]
+    ) -> ResolvedBackup:
+        """Use a full snapshot or a delta of etcd-backup-restore that the user specified."""
+        options = self.options
+        if not is_delta_name(name):
+            resolved = open_alone()
+            return replace(resolved, warnings=(*resolved.warnings, *describe_ignored_deltas(location, name)))
+        base, continued = self.stack.enter_context(
+            open_delta(location, name, limit_bytes=options.limit_bytes, dependencies=options.dependencies)
+        )
+        choice = "; ".join(filter(None, (f"using {escape_unprintable(base.name)}", continued.summary)))
+        return replace(self._specified(continued.source), choice=choice, warnings=continued.warnings)
 
     def open_file(self, file: BackupSource, entry: str) -> ResolvedBackup:
         """Use a file, or search it if it is an archive. `entry` is the rest of the path that the user specified."""
@@ -143,6 +171,12 @@ class _Resolver:
         for member in split_members(files)[0]:
             if entry in (posixpath.join(member.name, part).rstrip("/") for part in ("", "snap", "snap/db", "wal")):
                 return self._specified(self._open_member(archive, member))
+        if is_snapshot_name(entry):
+            return self.open_tool_file(archive, entry, partial(self._select_files, archive, entry))
+        return self._select_files(archive, entry)
+
+    def _select_files(self, archive: BackupArchive, entry: str) -> ResolvedBackup:
+        files = archive.listing.files
         for file in files:
             if f"{entry}/".startswith(f"{file.name}/"):
                 rest = entry.removeprefix(file.name).lstrip("/")
@@ -197,8 +231,32 @@ class _Resolver:
         failed = [file for file in survey.unusable if file.may_be_backup(series)]
         failed.sort(key=lambda file: (not file.is_damaged, file.candidate.taken_at), reverse=True)
         if survey.source is None:
+            if survey.deltas and not failed:
+                raise no_full_snapshot_error(location.name)
             raise _no_intact_backup_error(location, listing, failed)
-        return self._conclude(survey, survey.source, failed)
+        resolved = self._conclude(survey, survey.source, failed)
+        if survey.deltas and survey.best is not None and self.options.applies_deltas:
+            return self._apply_deltas(resolved, survey.best, survey.deltas)
+        return resolved
+
+    def _apply_deltas(
+        self,
+        resolved: ResolvedBackup,
+        chosen: ExaminedBackup,
+        deltas: Sequence[tuple[BackupLocation, Sequence[DeltaFile]]],
+    ) -> ResolvedBackup:
+        continued = self.stack.enter_context(
+            continue_chosen(resolved.source, chosen, deltas, dependencies=self.options.dependencies)
+        )
+        covered = [file for file in resolved.skipped if continued.covers(file)]
+        newer = (file for file in resolved.skipped if not continued.covers(file))
+        return ResolvedBackup(
+            continued.source,
+            self.place.to_argument(continued.source.name),
+            "; ".join(filter(None, (resolved.choice, continued.summary))),
+            (*resolved.warnings, *_describe_skipped(covered), *continued.warnings),
+            (*continued.skipped, *newer),
+        )
 
     def _use_own_member(self, location: BackupLocation, candidates: Sequence[BackupCandidate]) -> ResolvedBackup | None:
         """Return the member, if the location is its `member` directory, or is its data directory and that suffices."""

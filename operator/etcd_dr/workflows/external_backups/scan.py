@@ -24,6 +24,7 @@ from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.external_backups.classification import BackupClassifier, NameMatch, match_name
+from etcd_dr.domain.external_backups.delta_files import split_deltas
 from etcd_dr.domain.external_backups.evaluation import WAL_WRITES_LABEL
 from etcd_dr.domain.external_backups.file_kind import BackupContent
 from etcd_dr.domain.external_backups.imported_time import ImportedTime, ImportTimeEvidence, determine_imported_time
@@ -96,6 +97,7 @@ This limits how many large, unrelated archives one scan downloads.
 _NO_RECORD = "files with missing, unsigned or unreadable etcd-dr metadata"
 _WAL_MAY_HELP = "`etcd-dr snapshot import` may recover the data from the WAL"
 _OMITTED = "hidden files and symbolic links"
+_DELTAS = "delta snapshots and upload chunks of etcd-backup-restore"
 
 
 class ExternalBackupDependencies(ImportDependencies, Protocol):
@@ -262,13 +264,18 @@ class _BackupScan:
         return classify_bad_files(bad, self.files.listed, _good_names(catalog), newest=self.request.newest)
 
     def _find_pending(self, files: Iterable[ListedBackupFile], known: Collection[str]) -> BackupScanPlan:
-        return plan_backup_scan(
-            files,
+        listed = list(files)
+        _, others = split_deltas(listed)
+        plan = plan_backup_scan(
+            others,
             read_tokens=known,
             skipped_tokens={file.token for file in self.bad if not file.is_backup},
             newest=self.request.newest,
             now=self.dependencies.context.clock.now() if self.files.may_grow else None,
             include_native=self.request.reads_own,
+        )
+        return replace(
+            plan, skipped_counts=Counter(plan.skipped_counts) + Counter({_DELTAS: len(listed) - len(others)})
         )
 
     def _read(self, file: ListedBackupFile, catalog: Catalog) -> BackupContent | None:
@@ -488,7 +495,7 @@ def _record_file(
 ) -> None:
     name = backup.file.name
     url = backup.files.url_of(backup.file)
-    options = SearchOptions(dependencies, open_without_wal, limit_bytes=request.limit_bytes)
+    options = SearchOptions(dependencies, open_without_wal, limit_bytes=request.limit_bytes, applies_deltas=False)
     with resolve_backup(BackupPlace(url, BackupSource(path, url)), options) as resolved:
         plain = describe_database(resolved.accept(skip_damaged=False).source)
         log = (

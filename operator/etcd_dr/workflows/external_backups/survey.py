@@ -18,6 +18,7 @@ from etcd_dr import boltdb
 from etcd_dr.domain.backup_names import series_key
 from etcd_dr.domain.cluster import Member, format_etcd_id
 from etcd_dr.domain.external_backups.candidates import BackupCandidate, DatabaseHeader, ExaminedBackup
+from etcd_dr.domain.external_backups.delta_files import DeltaFile
 from etcd_dr.domain.external_backups.file_kind import BackupContent, FileFormat, FileKind
 from etcd_dr.domain.external_backups.unusable_files import UnusableFile
 from etcd_dr.domain.text import format_count
@@ -49,6 +50,7 @@ class SearchOptions:
     """`open_data` opens a backup for the comparison with others. `wal_dir` is etcd's --wal-dir.
 
     If `prefers_member` is set, a data directory means its member without any comparison, so that etcd may be running.
+    `applies_deltas` is false if the result must be a stored file.
     """
 
     dependencies: UnwrapDependencies
@@ -56,6 +58,7 @@ class SearchOptions:
     wal_dir: Path | None = None
     limit_bytes: int = MAX_PLAIN_BYTES
     prefers_member: bool = False
+    applies_deltas: bool = True
 
 
 @dataclass(slots=True)
@@ -73,6 +76,7 @@ class Survey:
     Attributes:
         source: The best backup. It is not verified if there was nothing to compare it with, and `best` is then None.
         backup_series: The `series_key` of each file that contains a database.
+        deltas: The delta snapshots of etcd-backup-restore in each location that has any.
         compared_by_header: The number of older files that were not read completely.
     """
 
@@ -82,6 +86,7 @@ class Survey:
     intact: list[ExaminedBackup] = field(default_factory=list)
     unusable: list[UnusableFile] = field(default_factory=list)
     backup_series: set[str] = field(default_factory=set)
+    deltas: list[tuple[BackupLocation, list[DeltaFile]]] = field(default_factory=list)
     compared_by_header: int = 0
     _kept: ExitStack = field(default_factory=ExitStack)
     _series: dict[tuple[str, ...], _Series] = field(default_factory=dict)
@@ -98,6 +103,8 @@ class Survey:
         `name` selects these contents. `is_only` means that the search has found nothing else.
         """
         self.unusable += contents.unusable
+        if contents.deltas:
+            self.deltas.append((location, contents.deltas))
         has_one = contents.has_one_backup
         first = None
         for possible in contents.possible:
@@ -185,7 +192,7 @@ class Survey:
             open_archive(source, kind.format, dependencies=dependencies, limit_bytes=self.options.limit_bytes)
         )
         contents = read_contents(archive, archive.listing, prefix=f"{candidate.path}/", dependencies=dependencies)
-        if not contents.possible:
+        if not contents.possible and not contents.deltas:
             self._reject(source.name, candidate, BackupContent.ARCHIVE, _NO_DATABASE)
         return self.search(archive, contents, name=name, is_only=is_only)
 
