@@ -14,6 +14,7 @@ from typing import Any
 import pyrage
 import pytest
 
+from builders.command_line import CommandResult
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.config.stores.section import StoreSection
 from etcd_dr.domain.recovery.execution.journal import RecoveryLock
@@ -47,6 +48,14 @@ def configure_stores(nodes: LocalNodes, *, main, offsite) -> None:
     nodes.document["clusters"][0].update(store="main", copies=[{"store": "offsite"}])
     nodes.document["clusters"][0]["etcd"] |= LONG_ETCD_TIMEOUTS
     nodes.write()
+
+
+def restore_after_the_stop(nodes: LocalNodes, *flags: object) -> CommandResult:
+    """Run an unattended restore, which must stop because of the main store, and then the command that it prints."""
+    next_step = nodes.cli("restore", "--yes", *flags, "-o", "json").error["next_step"]
+    assert "store main cannot be read" in next_step
+    [command] = [command for command in hint_commands(next_step) if "etcd-dr restore" in command]
+    return nodes.cli(*shlex.split(command)[1:], "--yes")
 
 
 def test_restores_to_the_last_recorded_second_from_azure_after_losing_s3_and_all_members(
@@ -89,9 +98,7 @@ def test_restores_to_the_last_recorded_second_from_azure_after_losing_s3_and_all
     shutil.rmtree(s3.directory / "data")
     nodes.wipe("m1", "m2", "m3")
 
-    stopped = nodes.cli("restore", "--yes", "--identity", tmp_path / "age.key", "-o", "json")
-    [command] = [command for command in hint_commands(stopped.error["next_step"]) if "etcd-dr restore" in command]
-    result = nodes.cli(*shlex.split(command)[1:], "--yes")
+    result = restore_after_the_stop(nodes, "--identity", tmp_path / "age.key")
 
     assert result.status == 0, result.err
     assert "store main could not be read and may hold newer data" in result.err
@@ -130,14 +137,16 @@ def test_rolls_back_with_a_safety_snapshot_in_the_copy_if_the_main_store_lacks_c
     bucket = {"bucket": "backups", "endpoint": "http://127.0.0.1:1", "credentials_file": str(tmp_path / "lost")}
     nodes.document["stores"][0] = {"name": "main", "s3": bucket}
     nodes.write()
+    with nodes.cluster.gateway() as gateway:
+        gateway.put_with_retries(b"/registry/later", b"possibly in a snapshot in the main store")
 
     dry_run = nodes.cli("restore", "--dry-run", "-o", "json")
-    result = nodes.cli("restore", "--yes", "--allow-data-loss")
+    result = restore_after_the_stop(nodes, "--allow-data-loss")
 
-    [warning] = [check for check in dry_run.document["checks"] if check["result"] != "passed"]
+    warnings = {check["name"]: check["detail"] for check in dry_run.document["checks"] if check["result"] != "passed"}
     assert dry_run.status == 1
-    assert warning["name"] == "store main"
-    assert "may hold newer data" in warning["detail"]
+    assert warnings.keys() == {"store main", "plan"}
+    assert "may hold newer data" in warnings["store main"]
     assert result.status == 0, result.err
     assert len(list(tmp_path.glob("offsite/copies/v1/prod/snapshots/*/manifest.json"))) == 3
 
