@@ -34,6 +34,7 @@ from etcd_dr.domain.recovery.execution.log_excerpt import quote_explaining_lines
 from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
 from etcd_dr.domain.recovery.reporting.report import report_markdown
 from etcd_dr.domain.recovery.stored_steps import Step
+from etcd_dr.domain.snapshots.selection import parse_selector
 from etcd_dr.errors import Cancelled, NodeDenied, NothingPossible, StoreUnreachable
 from etcd_dr.workflows.recovery.planning.proposal import PlanAuthor
 from fakes.control_plane import NODE_TYPES
@@ -145,7 +146,18 @@ def test_method_is_offered_without_a_snapshot(planning: PlanningHarness, store: 
     assert_restore_follows_recommendation(result)
 
 
-@pytest.mark.parametrize("method", WITHOUT_SNAPSHOT)
+def test_yes_starts_intact_members_unless_a_restore_point_is_specified(planning: PlanningHarness) -> None:
+    planning.save_snapshot()
+    planning.stop(*ALL_MEMBERS)
+
+    plan = confirmed_plan(planning.assess(), restore_choice(), yes=True)
+
+    assert plan.method is RecoveryMethod.START
+    with pytest.raises(NothingPossible, match="another recovery method loses less data"):
+        confirmed_plan(planning.assess(), restore_choice().with_options(selector=parse_selector("latest")), yes=True)
+
+
+@pytest.mark.parametrize("method", [RecoveryMethod.REPAIR, RecoveryMethod.REPLACE, RecoveryMethod.REBUILD])
 def test_yes_never_runs_another_method(planning: PlanningHarness, method: RecoveryMethod) -> None:
     planning.save_snapshot()
     FAILURES[method](planning)

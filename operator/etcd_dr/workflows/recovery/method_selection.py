@@ -128,13 +128,15 @@ def _refuse_unattended_restore(selection: Selection, request: RestoreRequest, di
 
 
 def _choose_without_prompts(selection: Selection, request: RestoreRequest, dialog: RecoveryDialog) -> Selection:
-    """Only restore a snapshot or replace the specified machines, because no one reviews the choice."""
+    """Only start intact members, restore a snapshot or replace the specified machines, as no one reviews the choice."""
     overview = selection.overview
     options = selection.choice.options
     method = method_for_new_machines(overview.assessment, overview.candidates, options)
     if method is not None and method.method is not RecoveryMethod.RESTORE:
         return _with_method(selection, method)
     if overview.alternatives and not options.allow_data_loss:
+        if (start := rules.harmless_start(overview.alternatives, options)) is not None:
+            return _with_method(selection, start)
         dialog.show_methods(overview.alternatives)
         raise rules.another_method_error(overview.assessment, overview.restore, command=request.command)
     _raise_if_restore_is_blocked(selection, request)

@@ -35,9 +35,11 @@ class RecordComparison:
 
 
 def has_same_data(first: Base, second: Base, *, stop: Callable[[], object]) -> bool:
-    """Return whether two databases have the same keys, leases and history since their last compaction."""
+    """Return whether two database files have the same keys, leases and history since their last compaction."""
     paths = (_select(first), _select(second))
-    if first.revision != second.revision or read_leases(paths[0]) != read_leases(paths[1]):
+    if first.revision != second.revision:
+        return False
+    if first.has_exact_index and read_leases(paths[0]) != read_leases(paths[1]):
         return False
     compacted = max(_compact_revision(first), _compact_revision(second))
     histories = (takewhile(lambda row: revision_of(row[0]) > compacted, iter_records_backwards(path)) for path in paths)

@@ -56,6 +56,11 @@ class Base:
     def revision(self) -> int:
         return self.status.current_revision if self.status is not None else INITIAL_REVISION
 
+    @property
+    def has_exact_index(self) -> bool:
+        """etcd 3.4, which stores no term, can have leases and alarms from after its index (mvcc/kvstore_txn.go, End)."""
+        return self.status is None or self.status.term is not None
+
     def select(self) -> Path | None:
         """Return the file in this state. Both transactions share one file, so call this method before each use."""
         if self.path is not None and self.transaction is not None:
@@ -209,6 +214,11 @@ class RouteFinder:
         writes = LoggedWrites(
             chain.from_iterable(self._log.entries(section, after=0, up_to=base.index) for section in sections)
         )
+        if not base.has_exact_index:
+            later = (self._log.entries(section, after=base.index, up_to=section.last_index) for section in sections)
+            writes.rules_changed_at = (
+                LoggedWrites(chain.from_iterable(later)).rules_changed_at or writes.rules_changed_at
+            )
         screening = Screening()
         if (path := base.select()) is not None and base.status is not None:
             screening = screen(base.status, iter_records_backwards(path), read_leases(path), writes, sections)

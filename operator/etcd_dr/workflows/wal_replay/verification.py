@@ -9,6 +9,7 @@ Without proof, the database is kept.
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
@@ -110,6 +111,9 @@ class Verifier:
                 continue
             if (reference := self.replays.follow(replace(other, last_index=route.last_index))) is None:
                 continue
+            if (path := reference.state.select()) is not None and path == route.base.path:
+                copy = shutil.copyfile(path, path.with_name("previous.db"))  # A file shows one transaction at a time.
+                reference = replace(reference, state=replace(reference.state, path=copy))
             if has_same_data(result.state, reference.state, stop=self.context.raise_if_cancelled):
                 reference.discard()
                 is_independent = other.base.path != route.base.path

@@ -123,6 +123,14 @@ def preferred_candidate(candidates: Sequence[Candidate], options: PlanOptions) -
     return next((candidate for candidate in candidates if candidate.is_possible and is_preferred(candidate)), None)
 
 
+def harmless_start(alternatives: Sequence[Candidate], options: PlanOptions) -> Candidate | None:
+    """Return the start method if it may run without a review: the user wants the newest data, and all of it exists."""
+    start = recommended_candidate(alternatives)
+    if start is None or start.method is not RecoveryMethod.START or options.selector is not None:
+        return None
+    return start if start.is_ready and start.keeps_data and not start.warnings else None
+
+
 def raise_if_no_recovery_is_needed(
     assessment: Assessment, candidates: Sequence[Candidate], options: PlanOptions, *, command: str
 ) -> None:
