@@ -63,6 +63,7 @@ nav:
       - Recovery:
           - how-to/restore-a-cluster.md
           - how-to/restore-from-a-file.md
+          - how-to/restore-from-etcd-backup-restore.md
           - how-to/recover-quorum.md
           - how-to/recover-after-a-power-cut.md
           - how-to/find-old-data.md

@@ -117,6 +117,6 @@ def test_restore_stops_at_a_damaged_delta_and_otherwise_returns_every_key(
     assert last.name in stopped.out + stopped.err
     assert restored.status == 0, restored.out + restored.err
     assert "applied 8 changes from 3 delta snapshots" in restored.out + restored.err
-    assert f"{last_change_at:%H:%M:%S}" in restored.out
+    assert f"all writes after {last_change_at:%Y-%m-%d %H:%M:%S}" in restored.err
     assert call(nodes.cluster, "kv/range", ALL_KEYS)["kvs"] == expected
     assert call(nodes.cluster, "lease/timetolive", {"ID": LEASE, "keys": True})["keys"] == [encode("/leased")]

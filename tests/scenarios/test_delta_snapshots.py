@@ -235,6 +235,7 @@ UNUSABLE_DELTAS = {
     "deletes an unknown key": delta(36, 36, database=deletes_unknown_key()),
     "other folder without a common key": moved(delta(36, 50, database=only_new_keys(50)), "events/v2"),
     "later with lower revisions": delta(5, 10, database=other_cluster(10), minute=70),
+    "renamed": {"v2/changes.json": delta_of(HISTORY, 36, 50, START)},
     "later snapshot is damaged": damaged(full(40)),
 }
 
@@ -324,7 +325,7 @@ def test_every_command_applies_the_deltas(cli: CommandLine) -> None:
     assert snapshot["revision"] == 50
     assert datetime.fromisoformat(snapshot["taken_at"]) == time_of(50) - timedelta(seconds=15)
     assert listed.document["count"] == len(state_at(50).live_keys())
-    assert status.document["revision"] == 50
+    assert status.document["status"]["revision"] == 50
 
 
 def test_result_does_not_claim_the_raft_index_of_its_snapshot(cli: CommandLine) -> None:

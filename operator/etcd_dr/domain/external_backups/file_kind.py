@@ -373,6 +373,11 @@ def _detect_zlib(head: bytes) -> FileKind | None:
     return FileKind(FileFormat.ZLIB, "compressed with zlib")
 
 
+DELTA_SNAPSHOT = _unusable(
+    "a delta snapshot of etcd-backup-restore",
+    "This file contains only the changes since a full snapshot. Give it its original name (Incr-FIRST-LAST-TIME), and "
+    "specify the directory that has both.",
+)
 _TEXT_PATTERNS = (
     (
         r"(?i)<!doctype html|<html",
@@ -392,14 +397,7 @@ _TEXT_PATTERNS = (
         ),
     ),
     (r"<\?xml", _unusable("an XML document", content=BackupContent.TEXT)),
-    (
-        r"\[?\s*\{\s*\"etcdEvent\"",
-        _unusable(
-            "a delta snapshot of etcd-backup-restore",
-            "This file contains only the changes since a full snapshot. Specify the directory that has both, and keep "
-            "the original file names.",
-        ),
-    ),
+    (r"\[?\s*\{\s*\"etcdEvent\"", DELTA_SNAPSHOT),
     (r"[{\[]", _unusable("a JSON document", content=BackupContent.TEXT)),
     (
         r"AAAAAAAAAAA|H4sI|KLUv|YWdlLW",

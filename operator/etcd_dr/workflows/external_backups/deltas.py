@@ -256,8 +256,11 @@ class _DeltaReader:
             except MalformedDelta as error:
                 message = f"the delta snapshot is damaged: {error}"
                 self.unreadable.append(self._reject(delta, SnapshotDamaged, message, _OTHER_COPY))
-            except (SnapshotDamaged, UnsupportedFormat, FileUnreadable) as error:
-                self.unreadable.append(RejectedDelta(delta, error))
+            except SnapshotDamaged as error:
+                message = f"the delta snapshot is unreadable: {error.message}"
+                self.unreadable.append(self._reject(delta, SnapshotDamaged, message, _OTHER_COPY))
+            except (UnsupportedFormat, FileUnreadable) as error:
+                self.unreadable.append(self._reject(delta, type(error), error.message, error.next_step))
             except ForeignDelta as error:
                 if isinstance(error, ForkedHistory) and delta.store in self.linked_stores:
                     raise self._fork_error(delta, error.revision) from error
