@@ -5,6 +5,7 @@ Each round runs these commands, each in a new process:
 
 - verify: `etcd-dr snapshot status` on the intact file.
 - verify in the same program: the same check after the imports of a recovery, which `snapshot status` does not load.
+- assess intact: compares the intact file with the WAL, which must not need a replay. The file is hard-linked.
 - search: finds the previous transaction, reads the WAL and compares the two. The file is hard-linked instead of copied,
   and the run ends where etcd would be started.
 - search and replay: also copies the file, lets etcdutl and etcd replay the WAL, and verifies the result.
@@ -58,9 +59,9 @@ if mode == "verify":
 context = fake_context()
 log = read_local_log(member / "wal")
 files = MemberFileAccess(lambda path: copy_database(member / "snap/db", context, path), log.file_names, log.read_wal)
-if mode == "search":
+if mode in ("search", "intact"):
     files = replace(files, copy_database=lambda path: os.link(member / "snap/db", path))
-    replayer = SimpleNamespace(replay=lambda *_, **__: sys.exit(0))
+    replayer = SimpleNamespace(replay=lambda *_, **__: sys.exit(mode == "intact"))
 else:
     from etcd_dr.adapters.etcd_programs import InstalledPrograms
     from etcd_dr.adapters.log_replayer import EtcdLogReplayer
@@ -70,7 +71,8 @@ else:
 with tempfile.TemporaryDirectory(dir=member.parent) as directory:
     dependencies = SimpleNamespace(context=context, replayer=replayer)
     replay = build_member_state(files, OtherEvidence(), directory=Path(directory), dependencies=dependencies).replay
-assert mode != "search" and (replay.base, replay.added_revisions) == (BaseState.PREVIOUS_TRANSACTION, 1), replay
+expected = (BaseState.DATABASE, 0) if mode == "intact" else (BaseState.PREVIOUS_TRANSACTION, 1)
+assert mode != "search" and (replay.base, replay.added_revisions) == expected, replay
 """
 
 
@@ -129,6 +131,7 @@ def main() -> int:
         contenders = {
             "verify": partial(run, [PROGRAM, "snapshot", "status", database], database, intact),
             "verify in the same program": partial(run, [*build, "verify"], database, intact),
+            "assess intact": partial(run, [*build, "intact"], database, intact),
             "search": partial(run, [*build, "search"], database, torn),
             "search and replay": partial(run, [*build, "replay"], database, torn),
         }

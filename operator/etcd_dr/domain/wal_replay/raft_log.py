@@ -7,9 +7,15 @@ section, so it cannot skip a gap. A later entry replaces all entries from its in
 
 from __future__ import annotations
 
+import re
+from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
+from typing import NamedTuple
+
+from crc32c import crc32c
 
 from etcd_dr.domain.members.member_records import wal_files_after
 from etcd_dr.domain.protobuf import MalformedProtobuf
@@ -26,13 +32,13 @@ from etcd_dr.domain.write_ahead_log import (
     find_intact_record,
     iter_wal_records,
     locate_fields,
+    read_varint_at,
 )
 
 _FULL_FILE_BYTES = 64_000_000
 """The size at which etcd starts the next file (wal/wal.go, SegmentSizeBytes)."""
-_MAX_RUN_ENTRIES = 1000
-_MAX_RUN_BYTES = 1 << 20
-"""These two limit what must be parsed to reach a given index."""
+_ENTRY_HEAD = re.compile(rb"(\x08\0\x10[\x80-\xff]*[\0-\x7f])\x18([\x80-\xff]*[\0-\x7f])\x22[\x80-\xff]*[\0-\x7f]")
+"""Matches a raftpb.Entry with a request up to its data. The groups are its type with its term, and its index."""
 _ZEROS = bytes(1 << 16)
 _MAX_LISTED_ENTRIES = 20_000
 
@@ -45,8 +51,7 @@ class EntryId:
     index: int
 
 
-@dataclass(frozen=True, slots=True)
-class RaftEntry:
+class RaftEntry(NamedTuple):
     index: int
     is_conf_change: bool
     data: bytes
@@ -54,13 +59,16 @@ class RaftEntry:
 
 @dataclass(frozen=True, slots=True)
 class _Run:
-    """Consecutive entries of one term in one file. `cursor` points to the first of them."""
+    """Consecutive entries of one term in one file.
+
+    `spans` has the start and the end of each entry's data in the file. The start is negated for a membership change.
+    """
 
     term: int
     first: int
     last: int
-    file: str
-    cursor: WalCursor
+    file: str = ""
+    spans: Sequence[int] = ()
     has_requests: bool = False
 
 
@@ -140,7 +148,10 @@ class RaftLog:
 
     def __init__(self, names: Iterable[str], read_file: Callable[[str], WalBytes]) -> None:
         self._names = sorted(filter(is_wal_name, names))
-        self._read_file = lru_cache(maxsize=2)(read_file)
+        self._read_source = read_file
+        self._read_file = lru_cache(maxsize=2)(self._read_unchanged)
+        self._verified: dict[str, tuple[int, int]] = {}
+        """The size and the checksum of the part of each file that was scanned."""
         self._fragments: dict[str, list[_Fragment]] = {}
 
     def layout(self, *, since_index: int | None = None) -> LogLayout:
@@ -159,14 +170,10 @@ class RaftLog:
             if run.last <= after or run.first > up_to:
                 continue
             raw = self._read_file(run.file)
-            records = (record for record in iter_wal_records(raw, run.cursor) if record[0] == ENTRY_RECORD)
-            for index in range(run.first, min(run.last, up_to) + 1):
-                record = next(records, None)
-                if record is None:
-                    raise WalUnreadable(f"{run.file} changed while it was being read")
-                if index > after:
-                    numbers, data = _parse_message(raw, record[1], record[2])
-                    yield RaftEntry(index, bool(numbers.get(1)), raw[data])
+            for index in range(max(run.first, after + 1), min(run.last, up_to) + 1):
+                number = 2 * (index - run.first)
+                start = run.spans[number]
+                yield RaftEntry(index, start < 0, raw[abs(start) : run.spans[number + 1]])
 
     def position(self, *, applied_index: int) -> WalPosition:
         """Return how far the readable entries reach, including those after damage, which etcd would not read."""
@@ -209,6 +216,7 @@ class RaftLog:
         except WalUnreadable as error:
             return [_Fragment(problem=f"{name}: {error}")]
         fragments = []
+        end = 0
         cursor: WalCursor | None = WalCursor()
         while cursor is not None:
             fragment, end = _scan_fragment(raw, cursor, name)
@@ -218,7 +226,16 @@ class RaftLog:
             cursor = find_intact_record(raw, after=end) if fragment.problem else None
             if is_last and end >= _FULL_FILE_BYTES and not fragment.problem:
                 fragment.problem = f"the file after {name} is missing"
+        self._verified[name] = (end, crc32c(memoryview(raw)[:end]))
         return fragments
+
+    def _read_unchanged(self, name: str) -> WalBytes:
+        """Read a file. Its records are verified only once, so etcd may only have appended to it since then."""
+        raw = self._read_source(name)
+        size_bytes, checksum = self._verified.get(name, (0, 0))
+        if crc32c(memoryview(raw)[:size_bytes]) != checksum:
+            raise WalUnreadable(f"{name} changed while it was being read")
+        return raw
 
 
 def _has_data(raw: WalBytes, *, after: int) -> bool:
@@ -229,57 +246,76 @@ def _has_data(raw: WalBytes, *, after: int) -> bool:
 def _scan_fragment(raw: WalBytes, cursor: WalCursor, name: str) -> tuple[_Fragment, int]:
     """Return the records from `cursor` to the end of the written data or the next damage, and that offset."""
     fragment = _Fragment()
-    run: _Run | None = None
-    last = 0
-    commit_index = 0
-    has_requests = False
-
-    def finish_run() -> None:
-        if run is not None:
-            fragment.items.append(replace(run, last=last, has_requests=has_requests))
-
+    runs = _RunBuilder(raw, name, fragment)
+    last_state = (0, 0)  # The commit index never decreases, so only the last HardState is parsed.
     offset, checksum = cursor
     try:
         for kind, start, end, next_offset, next_checksum in iter_wal_records(raw, cursor):
-            numbers, _ = _parse_message(raw, start, end)
             if kind == ENTRY_RECORD:
-                term = numbers.get(2, 0)
-                index = numbers.get(3, 0)
-                if (
-                    run is None
-                    or (term, index) != (run.term, last + 1)
-                    or index - run.first >= _MAX_RUN_ENTRIES
-                    or offset - run.cursor.offset >= _MAX_RUN_BYTES
-                ):
-                    finish_run()
-                    has_requests = False
-                    run = _Run(term, index, index, name, WalCursor(offset, checksum))
-                last = index
-                has_requests |= not numbers.get(1)
+                runs.add(start, end)
             elif kind == STATE_RECORD:
-                commit_index = max(commit_index, numbers.get(3, 0))
+                last_state = (start, end)
             elif kind == SNAPSHOT_RECORD:
-                finish_run()
-                run = None
-                fragment.items += [commit_index, EntryId(numbers.get(2, 0), numbers.get(1, 0))]
+                runs.finish()
+                numbers, _ = _parse_message(raw, start, end)
+                fragment.items += [_parse_commit_index(raw, *last_state), EntryId(numbers.get(2, 0), numbers.get(1, 0))]
             elif kind == METADATA_RECORD:
-                fragment.member_id = numbers.get(1)
+                fragment.member_id = _parse_message(raw, start, end)[0].get(1)
             elif not offset:  # A file starts with the last checksum of the previous file.
                 fragment.first_checksum = next_checksum
             offset = next_offset
             checksum = next_checksum
     except (InvalidWalRecord, MalformedProtobuf) as error:
         fragment.problem = f"{name}: {error}"
-    finish_run()
-    fragment.items.append(commit_index)
+    runs.finish()
+    with suppress(MalformedProtobuf):
+        fragment.items.append(_parse_commit_index(raw, *last_state))
     fragment.last_checksum = checksum
     return fragment, offset
+
+
+class _RunBuilder:
+    """Groups the entries of a file into runs, and adds those to a fragment."""
+
+    def __init__(self, raw: WalBytes, name: str, fragment: _Fragment) -> None:
+        self._raw = raw
+        self._name = name
+        self._fragment = fragment
+        self._spans = array("q")
+        self._head = b""
+        self._term = 0
+        self._last = 0
+
+    def add(self, start: int, end: int) -> None:
+        match = _ENTRY_HEAD.match(self._raw, start, end)
+        if match and match[1] == self._head and read_varint_at(self._raw, match.start(2))[0] == self._last + 1:
+            self._last += 1  # This fast path handles nearly all entries.
+            self._spans.extend((match.end(), end))
+            return
+        numbers, data = _parse_message(self._raw, start, end)
+        if (numbers.get(2, 0), numbers.get(3, 0)) != (self._term, self._last + 1):
+            self.finish()
+        self._term = numbers.get(2, 0)
+        self._last = numbers.get(3, 0)
+        self._head = match[1] if match else b""
+        self._spans.extend((-data.start if numbers.get(1) else data.start, data.stop))
+
+    def finish(self) -> None:
+        if spans := self._spans:
+            first = self._last - len(spans) // 2 + 1
+            run = _Run(self._term, first, self._last, self._name, spans, has_requests=max(spans[::2]) > 0)
+            self._fragment.items.append(run)
+            self._spans = array("q")
+
+
+def _parse_commit_index(raw: WalBytes, start: int, end: int) -> int:
+    return _parse_message(raw, start, end)[0].get(3, 0)
 
 
 def _parse_message(raw: WalBytes, start: int, end: int) -> tuple[dict[int, int], slice]:
     """Return the integer fields of a record's message, and the location of field 4, which is an entry's data."""
     numbers = {}
-    data = slice(0, 0)
+    data = slice(end, end)
     for number, value, value_end in locate_fields(raw, start, end):
         if value_end < 0:
             numbers[number] = value

@@ -9,6 +9,7 @@ replays are worth their time. The one exception is `missing_revision`, which doe
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_right
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
@@ -16,16 +17,13 @@ from typing import NamedTuple
 
 from etcd_dr.domain.cluster import INITIAL_REVISION
 from etcd_dr.domain.database import DatabaseStatus, KeyVersion, parse_record_key
-from etcd_dr.domain.protobuf import to_int64
 from etcd_dr.domain.wal_replay.logged_writes import ZERO_SECTOR, LoggedValue, LoggedWrites
 from etcd_dr.domain.wal_replay.raft_log import WalSection
-from etcd_dr.domain.write_ahead_log import locate_fields
+from etcd_dr.domain.write_ahead_log import read_varint_at
 
 _REVISION_KEY_BYTES = 17  # A tombstone has one more byte.
-# The fields of mvccpb.KeyValue (kv.proto).
-_VERSION = 4
-_VALUE = 5
-_LEASE = 6
+_AFTER_KEY = re.compile(rb"\x10[\x80-\xff]*[\0-\x7f]\x18[\x80-\xff]*[\0-\x7f]\x20([\x80-\xff]*[\0-\x7f])\x2a")
+"""Matches the two revisions and the version of an mvccpb.KeyValue, and the tag of its value (kv.proto)."""
 
 
 class SuspectValue(NamedTuple):
@@ -148,15 +146,9 @@ class _Scan:
             self._newest_put = version
 
     def _compare_value(self, key: bytes, revision: int, record: bytes, *, is_live: bool) -> None:
-        value = b""
-        version = 0
-        for number, start, end in locate_fields(record, 0, len(record)):
-            if number == _VALUE:
-                value = record[start:end]
-            elif number == _VERSION:
-                version = start
-            elif number == _LEASE and is_live and to_int64(start) not in self._leases:
-                self._odd_keys.add(key)
+        value, version, lease = _parse_record(record, len(key))
+        if lease and is_live and lease not in self._leases:
+            self._odd_keys.add(key)
         if (logged := self._writes.find_value(key, value)) is not None:
             self._has_logged_value = True
             if _identifies_request(logged, version):
@@ -253,6 +245,16 @@ class _Scan:
             # Only deletions follow the newest put, and the outcome of a plain put does not depend on any key.
             idle.update(index for index in writes.plain_put_indexes if index > max(put_index, unchanged_since))
         return sorted(idle), is_end_certain
+
+
+def _parse_record(record: bytes, key_bytes: int) -> tuple[bytes, int, int]:
+    """Return the value, the version and the lease of an mvccpb.KeyValue."""
+    if match := _AFTER_KEY.match(record, 2 + key_bytes):  # A fast path for a short key
+        size_bytes, start = read_varint_at(record, match.end())
+        if key_bytes < 0x80 and start + size_bytes == len(record):
+            return record[start:], read_varint_at(record, match.start(1))[0], 0
+    version = KeyVersion.parse(record)
+    return version.value or b"", version.version, version.lease
 
 
 def _identifies_request(logged: LoggedValue, version: int) -> bool:

@@ -88,7 +88,7 @@ def describe_replay(replay: WalReplay) -> Iterator[str]:
     if replay.wal.problem:
         yield hint(
             f"the number of missing writes is unknown, because the WAL is damaged or incomplete: {replay.wal.problem}",
-            "" if replay.wal.last_index else "If etcd ran with --wal-dir, set ETCD_WAL_DIR to that directory.",
+            "If etcd ran with --wal-dir, set ETCD_WAL_DIR to that directory.",
         )
 
 

@@ -99,6 +99,25 @@ def test_log_of_a_restored_member_does_not_continue_an_empty_database() -> None:
     assert section_ranges(wal.read()) == [(3, 7)]
 
 
+def test_file_may_grow_but_not_change_between_two_reads() -> None:
+    wal = RaftWal()
+    for _ in range(3):  # The log keeps only two files in memory.
+        wal.append(2)
+        wal.commit(wal.last_index)
+        wal.start_file()
+    contents = wal.contents()
+    log = read_log(contents)
+    [section] = log.layout(since_index=0).sections
+    first = wal.files[0].name
+
+    contents[first] += b"more"
+    assert [entry.data for entry in log.entries(section, after=0, up_to=6)] == list(wal.log.values())
+
+    contents[first] = contents[first].replace(b"/key/1", b"/key/7")
+    with pytest.raises(WalUnreadable):
+        list(log.entries(section, after=0, up_to=6))
+
+
 def test_unreadable_file_is_a_problem() -> None:
     def fail(name: str) -> bytes:
         raise WalUnreadable("input/output error")

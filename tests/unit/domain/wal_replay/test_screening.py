@@ -12,7 +12,6 @@ from etcd_dr.domain.wal_replay.logged_writes import LoggedWrites
 from etcd_dr.domain.wal_replay.permission_checks import depends_on_version
 from etcd_dr.domain.wal_replay.raft_log import RaftEntry, WalSection, _Run
 from etcd_dr.domain.wal_replay.screening import Screening, screen
-from etcd_dr.domain.write_ahead_log import WalCursor
 from fakes.etcd_database import EtcdDatabase
 from fakes.member_log import Request, alarm, bytes_field, delete, put, revoke, txn, update, varint_field
 
@@ -37,7 +36,7 @@ def screen_log(database: EtcdDatabase, requests: Sequence[Request], *, leases: C
         [(record.revision_key, memoryview(record.stored)) for record in reversed(database.records)],
         leases,
         LoggedWrites(entries),
-        [WalSection(START, runs=[_Run(2, START + 1, last, "", WalCursor())])],
+        [WalSection(START, runs=[_Run(2, START + 1, last)])],
     )
 
 
