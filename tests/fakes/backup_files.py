@@ -11,9 +11,9 @@ from collections.abc import Mapping
 from fakes.etcd_database import EtcdDatabase
 
 
-def snapshot_bytes(keys: int = 50) -> bytes:
+def snapshot_bytes(keys: int = 50, *, transaction: int = 40) -> bytes:
     """Return a snapshot with its trailing checksum. The number of keys determines the revision."""
-    database = EtcdDatabase.with_keys(keys).to_bytes()
+    database = EtcdDatabase.with_keys(keys).to_bytes(transaction=transaction)
     return database + hashlib.sha256(database).digest()
 
 

@@ -46,10 +46,10 @@ class EtcdDatabase(EtcdHistory):
         """The index of the last applied raft entry."""
         return self.revision - self.restored_at
 
-    def to_bytes(self) -> bytes:
+    def to_bytes(self, *, transaction: int = 40) -> bytes:
         """Return the contents of the database file, without a snapshot's trailing checksum."""
         others = tuple((name, tuple(bucket.items())) for name, bucket in self._other_buckets().items())
-        return _serialize(tuple(self.records), others)
+        return _serialize(tuple(self.records), others, transaction)
 
     def _other_buckets(self) -> dict[bytes, dict[bytes, bytes]]:
         buckets = super()._other_buckets()
@@ -81,11 +81,13 @@ def _build_database(count: int, value_bytes: int) -> EtcdDatabase:
 
 
 @lru_cache(maxsize=64)
-def _serialize(records: tuple[Record, ...], others: tuple[tuple[bytes, tuple[tuple[bytes, bytes], ...]], ...]) -> bytes:
+def _serialize(
+    records: tuple[Record, ...], others: tuple[tuple[bytes, tuple[tuple[bytes, bytes], ...]], ...], txid: int
+) -> bytes:
     content = {name: dict(pairs) for name, pairs in others} | {
         b"key": {record.revision_key: record.stored for record in records}
     }
-    return BoltFile(content, Shape(inline=False, branch_children=1000, txid=40)).raw()
+    return BoltFile(content, Shape(inline=False, branch_children=1000, txid=txid)).raw()
 
 
 def _member_json(member: Member) -> bytes:

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -21,6 +22,8 @@ from etcd_dr.adapters.log_replayer import EtcdLogReplayer
 from etcd_dr.adapters.restorer import EtcdutlRestorer
 from etcd_dr.adapters.scratch import DirectoryScratch, LocalScratchDirectories, MemoryScratch
 from etcd_dr.boltdb.single_pages import read_metas
+from etcd_dr.cli import detection
+from etcd_dr.cli.invocation import Invocation
 from etcd_dr.domain.talos.node_state import FileEntry
 from etcd_dr.domain.write_ahead_log import ENTRY_RECORD, iter_wal_records
 from etcd_dr.errors import EtcdError, FileUnreadable, SnapshotDamaged, UsageError
@@ -434,6 +437,47 @@ def test_import_finds_a_separate_wal_directory(cli: CommandLine, member: Member,
     assert from_archive["member_data"]["added_revisions"] == KEYS - OLD_KEYS
     assert without_wal["member_data"]["missing_writes"] is None
     assert from_directory["snapshot"]["id"] == from_archive["snapshot"]["id"]
+
+
+def test_import_of_a_prefix_applies_the_wal_and_names_a_hidden_backup(cli: CommandLine, member: Member) -> None:
+    member.revert_database()
+    shutil.copytree(member.directory, Path(cli.store, "old/cp1"))
+    shutil.copy(member.snapshot, Path(cli.store, "old/.etcd.db"))
+
+    result = cli("snapshot", "import", "--object", "old/", "--store", cli.store, "--no-encryption", "-o", "json")
+
+    [imported] = result.document["imported"]
+    assert imported["member_data"]["added_revisions"] == KEYS - OLD_KEYS
+    assert result.status == 66
+    assert ".etcd.db" in result.out
+    assert ".wal" not in result.out
+
+
+def test_wal_that_ends_before_the_database_is_reported(cli: CommandLine, member: Member) -> None:
+    """etcd has moved to a --wal-dir that is not in the copy."""
+    raw = member.wal.read_bytes()
+    end = next(end for _, start, stop, end, _ in iter_wal_records(raw) if key(OLD_KEYS) in raw[start:stop])
+    member.wal.write_bytes(raw[:end].ljust(len(raw), b"\0"))
+
+    result = download(cli, member.directory)
+
+    assert count_keys(cli.directory / "out.db") == KEYS
+    assert result.document["member_data"]["missing_writes"] is None
+
+
+def test_wal_directory_of_this_hosts_member_is_taken_from_its_settings(
+    cli: CommandLine, member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    member.zero_database()
+    wal_dir = member.wal.parent.rename(cli.directory / "fast-wal")
+    copy = shutil.copytree(member.directory, cli.directory / "copy")
+    launch = SimpleNamespace(data_dir=str(member.directory), wal_dir=str(wal_dir))
+    monkeypatch.setattr(Invocation, "may_be_on_node", True)
+    monkeypatch.setattr(detection, "detect_own_launch", lambda _: launch)
+
+    assert download(cli, copy).status == 65
+    assert download(cli, member.directory).status == 0
+    assert count_keys(cli.directory / "out.db") == KEYS
 
 
 def test_newer_of_two_members_in_an_archive_is_used(cli: CommandLine, member: Member, stock_tools: StockTools) -> None:

@@ -229,6 +229,31 @@ def test_archive_of_a_data_directory_restores_the_member_instead_of_the_older_sn
     assert has_key(nodes.cluster, b"/late")
 
 
+@pytest.mark.suite("integration")
+def test_newer_unusable_backup_stops_an_unattended_restore(nodes: LocalNodes, tmp_path: Path) -> None:
+    file = save_with_etcdctl(nodes.cluster, tmp_path / "backups/older.db")
+    file.with_name("newer.db").write_bytes(b"")
+    nodes.wipe("m1")
+
+    refused = nodes.cli("restore", file.parent, "--yes")
+
+    assert refused.status == 69
+    assert str(file.with_name("newer.db")) in refused.err
+    assert f"  etcd-dr restore {file}\n" in refused.err
+
+
+def test_user_decides_to_skip_a_newer_unusable_backup(nodes: LocalNodes, tmp_path: Path) -> None:
+    file = save_with_etcdctl(nodes.cluster, tmp_path / "backups/older.db")
+    file.with_name("newer.db.gpg").write_bytes(b"-----BEGIN PGP MESSAGE-----\n")
+    nodes.wipe("m1")
+
+    result = answer_prompts([*PROGRAM, "restore", str(file.parent), "--config", str(tmp_path / "etcd-dr.yaml")])
+
+    assert result.status == 0, result.output
+    assert "newer.db.gpg" in result.output
+    assert has_key(nodes.cluster, b"/kept")
+
+
 def test_store_with_backups_of_another_tool_leads_to_a_command_that_restores_them(
     nodes: LocalNodes, tmp_path: Path
 ) -> None:

@@ -85,6 +85,22 @@ def open_place(
     return replace(locate_key(store, section.prefix, cleanup, dependencies), to_argument=section.url_with_settings)
 
 
+def find_wal_directory(invocation: Invocation, *arguments: str | Path) -> Path | None:
+    """Return ETCD_WAL_DIR, or else the --wal-dir of this host's etcd if the only argument is its data directory."""
+    if invocation.wal_directory is not None or len(arguments) != 1:
+        return invocation.wal_directory
+    path = os.path.realpath(arguments[0])
+    data_dir = Path(re.sub(r"/member(?:/snap(?:/db)?|/wal)?$", "", path))
+    if not os.path.isdir(data_dir / "member") or not invocation.may_be_on_node:  # noqa: PTH112 - never raises
+        return None
+    from etcd_dr.cli.detection import detect_own_launch
+
+    launch = detect_own_launch(invocation)
+    if launch is None or not launch.wal_dir or Path(launch.data_dir).resolve() != data_dir:
+        return None
+    return Path(launch.wal_dir)
+
+
 def report_choice(invocation: Invocation, resolved: ResolvedBackup, warnings: Iterable[str] | None = None) -> None:
     """Print which backup was chosen, and add the warnings to a JSON result."""
     if resolved.choice:

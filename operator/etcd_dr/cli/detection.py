@@ -12,6 +12,7 @@ from etcd_dr.config.connections import EtcdSection, NodeSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, MemberListEntry, NodeSetup, with_new_machines
 from etcd_dr.domain.nodes.distributions import DistributionServer
+from etcd_dr.domain.nodes.etcd import LaunchConfig
 from etcd_dr.domain.text import escape_unprintable, format_count, mask_host
 from etcd_dr.errors import ConfigError, EtcdDrError, NodeError, NodeUnreachable, NothingPossible
 from etcd_dr.hints import ShellCommand, hint
@@ -66,6 +67,12 @@ def detect_cluster(invocation: DetectionInvocation, target: Target) -> Target | 
             _raise_if_this_host_is_uncertain(detector)
         return None
     return _report_discovery(invocation, discovery, detector.target_for(discovery, adds_endpoints=False))
+
+
+def detect_own_launch(invocation: DetectionInvocation) -> LaunchConfig | None:
+    """Return the settings of the etcd member on this host, if there is one. It prints nothing, and contacts no member."""
+    node = _create_detector(invocation, Target(), invocation.context(with_events=False)).inspect_this_host()
+    return node.setup.launch if node is not None and node.setup is not None else None
 
 
 def detect_for_recovery(

@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from etcd_dr.cli.backup_argument import is_backup_path, report_choice
+from etcd_dr.cli.backup_argument import find_wal_directory, is_backup_path, report_choice
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.config.target import Target
 from etcd_dr.ports.context import Context
@@ -38,7 +38,7 @@ def open_local_source(
 ) -> Iterator[_Opened]:
     tools = ConfiguredToolset(Target(encryption=invocation.encryption()), context, environ=invocation.environment)
     open_data = partial(open_backup, dependencies=tools)
-    options = SearchOptions(tools, open_data, invocation.wal_directory, prefers_member=True)
+    options = SearchOptions(tools, open_data, find_wal_directory(invocation, path), prefers_member=True)
     with resolve_backup(path, options) as resolved:
         report_choice(invocation, resolved.accept(skip_damaged=True))
         with open_source(resolved.source) as opened:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import ExitStack
 from pathlib import Path
 
-from etcd_dr.cli.backup_argument import local_settings, open_place, report_choice
+from etcd_dr.cli.backup_argument import find_wal_directory, local_settings, open_place, report_choice
 from etcd_dr.cli.cluster_access import ClusterAccess
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.process import whoami
@@ -35,7 +35,7 @@ def import_argument(
     with ExitStack() as cleanup:
         archive = open_temporary_archive(directory, cluster, context, cleanup)
         tools = import_toolset(target, archive, invocation.environment)
-        request = ImportRequest(whoami(), wal_dir=invocation.wal_directory)
+        request = ImportRequest(whoami(), wal_dir=find_wal_directory(invocation, argument))
         imported = import_temporarily(open_place(invocation, argument, cleanup, tools), request, dependencies=tools)
     snapshot = imported.snapshot
     database = snapshot.manifest.database

@@ -24,6 +24,7 @@ import click
 from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.cli.backup_argument import (
     find_default_directory,
+    find_wal_directory,
     is_backup_path,
     local_settings,
     open_place,
@@ -234,7 +235,9 @@ def _convert(invocation: Invocation, argument: str, options: SnapshotFetchOption
         context = invocation.context(cancellation)
         toolset = ConfiguredToolset(settings, context, environ=invocation.environment)
         place = open_place(invocation, argument, stack, toolset)
-        request = ConversionRequest(place, destination, options.overwrite, options.raised, invocation.wal_directory)
+        request = ConversionRequest(
+            place, destination, options.overwrite, options.raised, find_wal_directory(invocation, argument)
+        )
         if invocation.options.store is not None:  # Otherwise, a store that is down must not prevent the conversion.
             access = stack.enter_context(open_cluster(invocation, context, all_stores=True))
             snapshots = read_trusted_catalog(access, ()).trusted

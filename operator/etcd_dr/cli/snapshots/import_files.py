@@ -7,6 +7,7 @@ from pathlib import Path
 
 import click
 
+from etcd_dr.cli.backup_argument import find_wal_directory
 from etcd_dr.cli.cluster_access import open_cluster, suggest_copies
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
@@ -105,9 +106,8 @@ def import_(
         open_cluster(invocation, invocation.context(cancellation, fail_fast=False), all_stores=True) as access,
     ):
         labels = {**access.target.labels, **labels}
-        request = ImportRequest(
-            whoami(), taken_at=taken_at, platform=platform, labels=labels, wal_dir=invocation.wal_directory
-        )
+        wal_dir = find_wal_directory(invocation, *files or (), *stored_object or ())
+        request = ImportRequest(whoami(), taken_at=taken_at, platform=platform, labels=labels, wal_dir=wal_dir)
         with suggest_copies(access.target):
             toolset = ConfiguredToolset(
                 access.target, access.context, access.archive.without_copies, environ=invocation.environment

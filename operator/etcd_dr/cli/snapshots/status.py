@@ -42,7 +42,8 @@ from etcd_dr.errors import EtcdDrError, SnapshotDamaged, UsageError
     metavar="[FILE]",
     type=PATH,
     required=False,
-    help="Snapshot file or member database file, optionally compressed or encrypted.",
+    help="Snapshot file or member database file, optionally compressed or encrypted. From a directory or an archive, "
+    "the newest intact backup is checked.",
 )
 @read_at_option
 @read_revision_option

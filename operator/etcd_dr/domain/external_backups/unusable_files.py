@@ -16,7 +16,7 @@ from etcd_dr.domain.external_backups.classification import (
     is_named_as_backup,
     match_name,
 )
-from etcd_dr.domain.external_backups.file_kind import BackupContent, FileKind
+from etcd_dr.domain.external_backups.file_kind import DELTA_SNAPSHOT, BackupContent, FileKind
 from etcd_dr.errors import EtcdDrError, SnapshotDamaged, UnsupportedFormat
 
 _SMALLEST_DATABASE_BYTES = 4 * 4096
@@ -59,12 +59,13 @@ class UnusableFile:
         """Whether it is proven that no key, permission or other program would make the file usable."""
         if isinstance(self.cause, SnapshotDamaged) or self.content is BackupContent.UNDECODABLE:
             return True
-        return not self.is_content_unknown and self.content is not BackupContent.DATABASE
+        has_data = self.content is BackupContent.DATABASE or self.cause is DELTA_SNAPSHOT
+        return not self.is_content_unknown and not has_data
 
     def may_be_backup(self, backup_series: frozenset[str]) -> bool:
         """`backup_series` has the `series_key` of each file that is known to contain a database."""
         path = self.candidate.path
-        if self.content is BackupContent.DATABASE or series_key(path) in backup_series:
+        if self.content is BackupContent.DATABASE or self.cause is DELTA_SNAPSHOT or series_key(path) in backup_series:
             return True
         if self.content is BackupContent.FAILED_OUTPUT:
             return match_name(path) is NameMatch.DATABASE_NAME

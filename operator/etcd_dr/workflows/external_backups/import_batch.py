@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
+from etcd_dr.domain.external_backups.classification import NameMatch, match_name
 from etcd_dr.domain.external_backups.delta_files import drop_superseded_deltas
+from etcd_dr.domain.external_backups.member_entries import split_members
 from etcd_dr.domain.external_backups.scan_plan import ListedBackupFile, with_utc_offsets
 from etcd_dr.errors import EtcdDrError, FileUnreadable
 from etcd_dr.workflows.external_backups.import_file import (
@@ -20,6 +23,7 @@ from etcd_dr.workflows.external_backups.import_file import (
     import_file,
     import_object,
 )
+from etcd_dr.workflows.external_backups.locations import find_hidden_keys, hidden_key_error
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.commit import check_can_store
 
@@ -56,11 +60,17 @@ def import_batch(
 
     for key in keys:
         is_prefix = key.endswith("/")
-        objects = [*foreign_objects(archive.store, key, layout=archive.layout)] if is_prefix else []
-        requests = _requests_by_file(
-            request, (ListedBackupFile(entry.key, entry.size_bytes, entry.modified_at) for entry in objects)
+        omitted: list[str] = []
+        objects = (
+            foreign_objects(archive.store, key, layout=archive.layout, on_omitted=omitted.append) if is_prefix else ()
         )
-        object_keys = drop_superseded_deltas([entry.key for entry in objects]) if is_prefix else [key]
+        files = _without_member_logs(
+            [ListedBackupFile(entry.key, entry.size_bytes, entry.modified_at) for entry in objects]
+        )
+        hidden = (name for name in find_hidden_keys(omitted, files) if match_name(name) is NameMatch.DATABASE_NAME)
+        rejected += ((name, hidden_key_error(archive.store.url(name))) for name in hidden)
+        requests = _requests_by_file(request, files)
+        object_keys = drop_superseded_deltas([file.name for file in files]) if is_prefix else [key]
         for object_key in object_keys:
             catalog = read_catalog(archive)
             try:
@@ -73,6 +83,15 @@ def import_batch(
                     raise
                 rejected.append((object_key, error))
     return ImportBatchOutcome(imported, rejected)
+
+
+def _without_member_logs(files: Sequence[ListedBackupFile]) -> list[ListedBackupFile]:
+    """The import of `snap/db` includes the member's `wal`. A WAL in any other directory is rejected by name."""
+    logs = set[ListedBackupFile]()
+    for member in split_members(files)[0]:
+        if member.database is not None:
+            logs.update(member.raft_snapshots, member.wals.get(posixpath.join(member.name, "wal"), ()))
+    return [file for file in files if file not in logs]
 
 
 def _stat_files(files: Iterable[Path]) -> Iterator[ListedBackupFile]:

@@ -52,7 +52,7 @@ from etcd_dr.errors import DecryptionFailed, SnapshotAmbiguous, SnapshotDamaged,
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Encoder
 from etcd_dr.ports.files import FileSink
-from etcd_dr.ports.object_store import ObjectStore, StoreEntry
+from etcd_dr.ports.object_store import ObjectStore, OnOmitted, StoreEntry
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.external_backups.data_directory import BackupDependencies, OpenBackup, open_backup
 from etcd_dr.workflows.external_backups.data_time import last_renewal_in, newest_time_in
@@ -223,10 +223,12 @@ def _import(
     return replace(outcome, replay=backup.replay, warnings=(*describe_replay(backup.replay), *outcome.warnings))
 
 
-def foreign_objects(store: ObjectStore, prefix: str, *, layout: ClusterLayout) -> Iterator[StoreEntry]:
+def foreign_objects(
+    store: ObjectStore, prefix: str, *, layout: ClusterLayout, on_omitted: OnOmitted
+) -> Iterator[StoreEntry]:
     """Yield the objects under `prefix` that etcd-dr did not write, in key order (oldest first for talos-backup)."""
     reserved_prefixes = (layout.root.rstrip("/").rpartition("/")[0] + "/", ".etcd-dr-probe/")
-    for stored in store.list(prefix):
+    for stored in store.list(prefix, on_omitted=on_omitted):
         if stored.size_bytes and not stored.key.startswith(reserved_prefixes):
             yield stored
 

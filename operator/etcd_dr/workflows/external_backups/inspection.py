@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -27,14 +28,15 @@ def inspect_file(
     check_trailer: bool | None = True,
     on_resolved: Callable[[ResolvedBackup], object] = lambda _: None,
 ) -> InspectedFile:
-    """Extract the etcd database from a backup file and examine it. `on_resolved` is told which one is examined.
+    """Extract the etcd database from a file or a directory, and examine it. `on_resolved` receives the choice.
 
     Database corruption is reported in the result, but extraction errors propagate. `check_trailer` controls whether the
     trailing SHA-256 checksum is verified, a check that `etcdutl snapshot status` skips. If it is None, only small files
     are checked. `with_usage` is passed to `boltdb.examine`.
     """
     options = SearchOptions(dependencies, open_without_wal, limit_bytes=limit_bytes)
-    with resolve_backup(locate_file(path), options) as resolved:
+    place = path if os.path.isdir(path) else locate_file(path)  # noqa: PTH112 - `snap/db` stands for that file alone.
+    with resolve_backup(place, options) as resolved:
         on_resolved(resolved.accept(skip_damaged=True))
         plain = describe_database(replace(resolved.source, member=None))
         examination = boltdb.examine(

@@ -251,18 +251,11 @@ class BackupBucket:
         ]
         if len(files) + len(omitted) > self._max_files:
             raise too_many_files(self.name, self._max_files)
-        # k3s writes `.metadata/NAME` next to each snapshot, and macOS writes `._NAME`.
-        names = {posixpath.basename(file.name) for file in files}
-        hidden = (key for key in omitted if posixpath.basename(key).removeprefix("._") not in names)
-        return Listing(files, [self._hidden_object(key) for key in hidden])
-
-    def _hidden_object(self, key: str) -> ListingGap:
-        error = FileUnreadable(
-            "cannot read an object whose key is hidden, too long or unprintable",
-            subject=self._store.url(key),
-            next_step="Download the object with another program, and specify the file.",
-        )
-        return ListingGap(key.removeprefix(self._prefix), error, BackupContent.BINARY)
+        gaps = [
+            ListingGap(key.removeprefix(self._prefix), hidden_key_error(self._store.url(key)), BackupContent.BINARY)
+            for key in find_hidden_keys(omitted, files)
+        ]
+        return Listing(files, gaps)
 
     @cached_property
     def _files(self) -> dict[str, ListedBackupFile]:
@@ -295,6 +288,20 @@ class BackupBucket:
             raise
         except StoreError as error:
             raise FileUnreadable(error.message, subject=self.name_of(name), next_step=error.next_step) from error
+
+
+def find_hidden_keys(omitted: Sequence[str], files: Sequence[ListedBackupFile]) -> list[str]:
+    """Return the keys that a store cannot read, except for k3s's `.metadata/NAME` and macOS's `._NAME`."""
+    names = {posixpath.basename(file.name) for file in files}
+    return [key for key in omitted if posixpath.basename(key).removeprefix("._") not in names]
+
+
+def hidden_key_error(url: str) -> FileUnreadable:
+    return FileUnreadable(
+        "cannot read an object whose key is hidden, too long or unprintable",
+        subject=url,
+        next_step="Download the object with another program, and specify the file.",
+    )
 
 
 @contextmanager

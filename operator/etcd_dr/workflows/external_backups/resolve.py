@@ -226,7 +226,9 @@ class _Resolver:
         if (resolved := self._use_own_member(location, candidates)) is not None:
             return resolved
         survey = self.stack.enter_context(closing(Survey(self.options)))
-        survey.search(location, contents, name=self.place.name, is_only=True)
+        # One phase for all files, which would otherwise print a line each.
+        with nullcontext() if contents.has_one_backup else self.options.dependencies.context.phase("comparing backups"):
+            survey.search(location, contents, name=self.place.name, is_only=True)
         series = frozenset(survey.backup_series)
         failed = [file for file in survey.unusable if file.may_be_backup(series)]
         failed.sort(key=lambda file: (not file.is_damaged, file.candidate.taken_at), reverse=True)
