@@ -182,6 +182,18 @@ def test_cluster_page_starts_with_the_verdict_and_its_figures(client: PageClient
     assert "etcd-dr drill run --cluster staging" in page
 
 
+def test_data_at_risk_is_the_age_of_the_data_and_not_of_the_copy(client: PageClient) -> None:
+    stale = with_manifest(snapshot(NOW), may_lag=True, current_at=NOW - 5 * HOUR)
+    undated = with_manifest(stale, current_at=None)
+
+    stale_page = visible_text(prod_page_with(client, catalog=catalog_of(stale), changes=None, recording=None))
+    undated_page = visible_text(prod_page_with(client, catalog=catalog_of(undated)))
+
+    assert "Data at risk 5 h of writes" in stale_page
+    assert "data last current" in stale_page
+    assert "Data at risk unknown" in undated_page
+
+
 def test_pages_show_that_a_backup_does_not_survive_the_loss_of_all_machines(client: PageClient) -> None:
     problem = ReprovisionProblem(
         code=ReprovisionCode.FILE_MISSING, summary="missing", paths=("/etc/haproxy/haproxy.cfg",)
