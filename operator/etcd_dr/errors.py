@@ -297,7 +297,7 @@ class StreamBroken(EtcdError):
 
 
 class ForeignCluster(EtcdError):
-    """The etcd cluster ID does not match the ID recorded for this store prefix or configuration."""
+    """The etcd cluster does not match this store prefix or configuration, or the endpoints belong to several."""
 
     code = "etcd.foreign_cluster"
     exit_status = 78

@@ -22,6 +22,7 @@ from etcd_dr.workflows.health.observe_members import observe_members
 from fakes.balancer import Balancer
 from fakes.etcd_section import etcd_section
 from real.etcd_command_line import assert_fails_with, long_timeout_command_line
+from real.operator_process import OperatorUnderTest, operator_settings
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import EtcdProcess, LocalCluster
 
@@ -177,3 +178,19 @@ def test_removed_member_that_still_runs_is_not_a_second_cluster(fresh_cluster: F
         [identified] = live.clusters
 
     assert identified.removed == {removed.endpoint}
+
+
+@pytest.mark.suite("monitoring")
+def test_operator_reports_the_clusters_and_stores_none_of_them(fresh_cluster: FormCluster, tmp_path: Path) -> None:
+    cluster = fresh_cluster()
+    restore_separately(cluster, tmp_path)
+
+    with OperatorUnderTest(tmp_path, operator_settings(cluster, tmp_path)) as operator:
+        operator.wait_for_event("snapshot.failed")
+        operator.wait_for(lambda: "cluster.several_ids" in operator.get("/metrics"), "the finding")
+        samples = [line for line in operator.get("/metrics").splitlines() if not line.startswith("#")]
+
+        assert operator.of("snapshot.failed")[0]["error_code"] == "etcd.foreign_cluster"
+        assert not operator.of("snapshot.committed")
+    assert any('code="cluster.several_ids"' in line and 'severity="critical"' in line for line in samples)
+    assert len({line.rpartition(" ")[0] for line in samples}) == len(samples)

@@ -68,3 +68,17 @@ def test_user_saves_both_clusters_and_restores_the_chosen_one(
     assert unattended.status != 0
     assert restored.status == 0, restored.err
     site.assert_serves(b"/since", members=2)
+
+
+def test_user_rebuilds_from_the_cluster_that_is_listed_second(
+    talos_simulator: Callable[..., TalosSimulator], tmp_path: Path
+) -> None:
+    site = Site(talos_simulator(nodes=2), tmp_path)
+    site.back_up()
+    bootstrap_twice(site)
+
+    site.save_plan("--method", "rebuild", "--member", "talos-2", *site.access)
+    result = site("recover", "run", "--plan", tmp_path / "plan.json", "--yes", *site.access)
+
+    assert result.status == 0, result.err
+    site.assert_serves(b"/since", members=2)

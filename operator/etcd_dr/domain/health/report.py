@@ -140,8 +140,8 @@ def member_rows(observation: Observation, view: ClusterView) -> tuple[MemberHeal
         if status.member_id not in listed:
             member = Member(status.member_id, "", (), (endpoint.endpoint,), status.is_learner)
             add_row(_reachable_member_row(endpoint, member, newest, is_listed=not listed), member.id, endpoint)
-    for endpoint in view.foreign:
-        member = Member(view.member_id(endpoint), "", (), (endpoint.endpoint,))
+    for endpoint in view.foreign:  # The label must be unique, and separate clusters can have the same member IDs.
+        member = Member(view.member_id(endpoint), endpoint.endpoint, (), (endpoint.endpoint,))
         add_row(_reachable_member_row(endpoint, member, None, is_listed=False), None, endpoint)
     for endpoint in view.unlisted_unreachable:
         add_row(_unreachable_row(endpoint.endpoint, MemberRole.UNLISTED, endpoint), None, endpoint)

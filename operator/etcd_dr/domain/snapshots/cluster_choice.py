@@ -23,22 +23,17 @@ def find_stored_cluster(
     `registered_ids` are the IDs in the store's ownership marker, or None if they were not read. The caller must still
     compare the cluster's data with the snapshot.
     """
-    candidates = [
-        cluster
-        for cluster in clusters
-        if registered_ids is None or format_etcd_id(cluster.cluster_id) in registered_ids
-    ]
+    if registered_ids is None and latest is not None and latest.summary.cluster_id is not None:
+        registered_ids = [latest.summary.cluster_id]
+    candidates = [c for c in clusters if registered_ids is None or format_etcd_id(c.cluster_id) in registered_ids]
     if latest is not None:
         if latest.summary.revision <= INITIAL_REVISION:
             return None  # An empty cluster fits an empty snapshot.
-        candidates = [c for c in candidates if not c.revision or c.revision >= latest.summary.revision]
-        if len(candidates) > 1:
-            candidates = [
-                c for c in candidates if format_etcd_id(c.cluster_id) == latest.summary.cluster_id
-            ] or candidates
-        if len(candidates) > 1:
-            stored = _identities(latest.manifest.members)
-            candidates = [cluster for cluster in candidates if _identities(cluster.newest.members) == stored]
+        # Recoveries change the ID, and the membership can have changed since the snapshot.
+        with_id = [c for c in candidates if format_etcd_id(c.cluster_id) == latest.summary.cluster_id] or candidates
+        stored_members = _identities(latest.manifest.members)
+        with_members = [c for c in with_id if _identities(c.newest.members) == stored_members] or with_id
+        candidates = [c for c in with_members if not c.revision or c.revision >= latest.summary.revision]
     return candidates[0] if len(candidates) == 1 else None
 
 
