@@ -279,8 +279,9 @@ def test_user_chooses_between_two_histories_by_their_last_deltas(resolve: Resolv
     assert current.records == records_of(continue_history(state_at(20), until=40, value=b"after the rollback "))
 
 
-def test_specified_delta_stands_for_the_state_at_its_end(resolve: Resolve) -> None:
-    result = resolve({**CHAIN, **full(55), **damaged(full(30))}, name_of(delta(21, 35)))
+@pytest.mark.parametrize("first", [delta(21, 35), in_parts(delta(21, 35))], ids=["object", "parts"])
+def test_specified_delta_stands_for_the_state_at_its_end(resolve: Resolve, first: Files) -> None:
+    result = resolve({**full(20), **first, **delta(36, 50), **full(55), **damaged(full(30))}, name_of(delta(21, 35)))
 
     assert result.records == records_of(state_at(35))
     assert result.skipped == []

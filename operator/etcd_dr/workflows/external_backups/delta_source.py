@@ -27,6 +27,7 @@ from etcd_dr.domain.external_backups.unusable_files import UnusableFile
 from etcd_dr.errors import EtcdDrError, FileUnreadable, StoreError, UnsupportedFormat
 from etcd_dr.workflows.external_backups.contents import FILE_ERRORS
 from etcd_dr.workflows.external_backups.data_directory import OpenBackup, verify_backup
+from etcd_dr.workflows.external_backups.identify import identify_head, read_head
 from etcd_dr.workflows.external_backups.sources import BackupLocation, BackupSource, Wrapping
 from etcd_dr.workflows.external_backups.unwrap import UnwrapDependencies, describe_database, remove_layers
 
@@ -117,6 +118,10 @@ def open_delta(
         raise FileUnreadable(
             "the delta snapshot does not exist", subject=location.name_of(name), next_step="Specify its directory."
         )
+    if last.parts == (name,) and _is_database(location, name, dependencies):  # The name is misleading.
+        with remove_layers(location.open(name), dependencies=dependencies, limit_bytes=limit_bytes) as (source, _):
+            yield source, ContinuedBackup(source, last.last_revision, last.written_at)
+        return
     errors: list[EtcdDrError] = []
     for base_name in find_bases(last, (file.name for file in others)):
         with ExitStack() as stack:
@@ -139,6 +144,12 @@ def open_delta(
                 return
             errors += problems
     raise errors[0] if errors else no_full_snapshot_error(location.name_of(name))
+
+
+def _is_database(location: BackupLocation, name: str, dependencies: UnwrapDependencies) -> bool:
+    with suppress(*FILE_ERRORS), location.read(name) as chunks:
+        return identify_head(read_head(chunks), dependencies=dependencies) is BackupContent.DATABASE
+    return False
 
 
 def no_full_snapshot_error(name: str) -> UnsupportedFormat:
