@@ -8,6 +8,7 @@ acknowledged writes, writes in flight, and entries that a later leader has repla
 - An entry is kept if a majority of the voters have it. No other entry can have been committed at its index, and these
   members would commit it after a restart. The only voter of a cluster is such a majority, so its entire log is kept.
 - Any other entry is left behind, as `etcd --force-new-cluster` does (etcdserver/bootstrap.go, CommitedEntries).
+  The exception is a log that would win an election (`domain/recovery/inspection/log_election.py`).
 """
 
 from __future__ import annotations

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
+from math import inf
 from typing import NamedTuple
 
 from etcd_dr.domain.wal_replay.cluster_records import is_data_request
@@ -70,7 +71,7 @@ class LoggedWrites:
         self._values: dict[int, LoggedValue] = {}
         self._sizes: dict[int, int] = {}
         self._sparse_sizes: set[int] = set()
-        self._kept_values: dict[bytes, int] = {}
+        self._kept_values: dict[bytes, list[int]] = {}
         self._used_leases: set[int | None] = set()
         self._deletions: dict[bytes, int] = {}
         self._ranges: list[tuple[int, WalDelete]] = []
@@ -82,10 +83,15 @@ class LoggedWrites:
 
     def find_value(self, key: bytes, value: bytes) -> LoggedValue | None:
         logged = self._values.get(hash((key, hash(value))))
-        if key in self._kept_values:  # A put with ignore_value can have written any value.
-            index = max(self._kept_values[key], logged.entry_index if logged else 0)
-            return LoggedValue(index, is_repeated=True, is_unconditional=False)
+        if logged is not None and (kept := self.find_kept_value(key)) > logged.entry_index:
+            return LoggedValue(kept, is_repeated=True, is_unconditional=False)
         return logged
+
+    def find_kept_value(self, key: bytes, *, up_to: float = inf) -> int:
+        """Return the last put of a key with `ignore_value`, which can have written any value, or 0."""
+        indexes = self._kept_values.get(key, ())
+        count = bisect_right(indexes, up_to)
+        return indexes[count - 1] if count else 0
 
     def find_size(self, key: bytes, size_bytes: int) -> int:
         """Return the last entry that puts a value of this size under the key, or 0."""
@@ -144,7 +150,7 @@ class LoggedWrites:
         is_unconditional = put is request
         self._used_leases.add(lease)
         if size_bytes < 0:
-            self._kept_values[key] = index
+            self._kept_values.setdefault(key, []).append(index)
         else:
             identity = hash((key, digest))
             self._values[identity] = LoggedValue(index, identity in self._values, is_unconditional)

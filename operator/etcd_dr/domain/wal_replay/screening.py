@@ -156,8 +156,9 @@ class _Scan:
             return
         self._unlogged_revision = self._unlogged_revision or revision
         if not self._writes.find_size(key, len(value)):
-            self._first_foreign_key = self._first_foreign_key or key
-            self._unlogged.clear()
+            if not self._writes.find_kept_value(key):
+                self._first_foreign_key = self._first_foreign_key or key
+                self._unlogged.clear()
             return
         suspect = SuspectValue(key, revision, len(value))
         self._unlogged.append(suspect)
@@ -174,7 +175,8 @@ class _Scan:
             if self._unlogged and self._section_of(anchor) == self._section_of(newer):
                 entries = range(anchor.entry_index, newer.entry_index + 1)
                 for suspect in self._unlogged:
-                    self._suspects[suspect.key, suspect.revision] = suspect._replace(entries=entries)
+                    if self._writes.find_kept_value(suspect.key, up_to=newer.entry_index) <= anchor.entry_index:
+                        self._suspects[suspect.key, suspect.revision] = suspect._replace(entries=entries)
         if self._first_foreign_key is not None:
             self._add_odd_key(self._first_foreign_key, anchor.entry_index)
         self._unlogged.clear()
@@ -212,6 +214,8 @@ class _Scan:
         copy_index = writes.find_size(put.key, len(put.value or b"")) if put is not None else 0
         is_torn = bool(copy_index) and (self._has_logged_value or bool(self._suspects))
         put_index = logged.entry_index if logged is not None else copy_index * is_torn
+        if put is not None:
+            put_index = max(put_index, writes.find_kept_value(put.key))
         idle_indexes, is_end_certain = self._find_idle_writes(put_index)
         return Screening(
             unlogged_revision=self._unlogged_revision,

@@ -94,6 +94,15 @@ def test_put_that_keeps_the_value_explains_any_value() -> None:
     assert (screening.suspects, screening.idle_indexes) == ((), [])
 
 
+def test_put_that_keeps_the_value_does_not_hide_a_zeroed_sector() -> None:
+    database = database_with((b"a", b"x" + bytes(999)), (b"a", b"x" * 1000))
+    keep_value = (4, bytes_field(1, b"a") + varint_field(5, 1))
+
+    [suspect] = screen_log(database, [put(b"a", b"x" * 1000), keep_value]).suspects
+
+    assert suspect.revision == 2
+
+
 @pytest.mark.parametrize(
     "rule_change",
     [alarm(is_raised=False), (1011, b""), grant(9)],
