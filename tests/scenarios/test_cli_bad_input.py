@@ -102,7 +102,7 @@ CASES = [
     ("snapshot prune --keep-last -1 --store store", 64, "--keep-last"),
     # files
     ("snapshot status missing.db", 66, "missing.db"),
-    ("snapshot status .", 66, "found no etcd snapshot"),
+    ("snapshot status store", 66, "found no etcd snapshot"),
     ("snapshot status text.db", 65, "text"),
     ("snapshot status empty.db", 65, "empty"),
     ("snapshot verify ./missing.db", 66, "cannot read the file"),
