@@ -125,6 +125,11 @@ def _drop_last_records(disk: Disk, earlier: Sequence[Disk], random: Random) -> N
     disk[frame.name] = replace(disk[frame.name], data=disk[frame.name].data[: frame.start])
 
 
+def _delete_wal(disk: Disk, earlier: Sequence[Disk], random: Random) -> None:
+    for name in names_of(disk, ".wal"):
+        del disk[name]
+
+
 def _lose_file(suffix: str) -> Fault:
     def lose(disk: Disk, earlier: Sequence[Disk], random: Random) -> None:
         if names := names_of(disk, suffix):
@@ -177,6 +182,8 @@ FAULTS: dict[str, Fault] = {
     **DATABASE_FAULTS,
     **WAL_FAULTS,
     **RAFT_SNAPSHOT_FAULTS,
+    "db-zeroed-first-value": _zero_page_in_value(among_oldest=1),
+    "wal-deleted": _delete_wal,
     "wiped": lambda disk, earlier, random: disk.clear(),
 }
 

@@ -50,6 +50,7 @@ class History:
     Attributes:
         endings: The files after SIGKILL, and after a restart and a clean stop. Both have every acknowledged write.
         snapshot_position: The position in the record at which the stored snapshot was taken.
+        last_leader: The name of the member that has acknowledged the last requests.
         leftover_wal: The files that remain in `member/wal` after the WAL has moved.
         earlier_disks: The files of each member at earlier times, oldest first. The last ones are a request apart.
     """
@@ -60,6 +61,7 @@ class History:
         self.load = Load(random)
         self.snapshot_position = 0
         self.is_restored = False
+        self.last_leader = ""
         self.endings: dict[Ending, FinalFiles] = {}
         self.leftover_wal: Disk = {}
         self.earlier_disks: dict[str, list[Disk]] = {member.name: [] for member in self.cluster.members}
@@ -199,6 +201,7 @@ class History:
 
     def run_to_power_cut(self, *, copy_every: int = 1) -> None:
         self.run(24, copy_every=copy_every)
+        self.last_leader = self._leader().name
         with self.gateway() as gateway:
             assert read_served_state(gateway) == self.load.state
             for _ in range(4):

@@ -129,6 +129,30 @@ def test_converts_a_data_directory_that_has_a_leftover_wal(
     assert result == RoundResult(Outcome.NO_LOSS, method=None)
 
 
+@pytest.mark.suite("integration")
+def test_does_not_start_a_member_whose_damaged_value_predates_the_wal(
+    recorded: RecordHistory, etcd_binaries: EtcdBinaries
+) -> None:
+    choices = Round({"m1": ("db-zeroed-first-value",)})
+
+    result = play_round(recorded("restored-cluster", etcd_binaries), choices)
+
+    assert result == RoundResult(Outcome.NO_LOSS, RecoveryMethod.START)
+
+
+@pytest.mark.suite("integration")
+def test_rebuild_keeps_the_entries_that_an_election_would_commit(
+    recorded: RecordHistory, etcd_binaries: EtcdBinaries
+) -> None:
+    history = recorded("restored-cluster", etcd_binaries)
+    first, second = (member.name for member in history.cluster.members if member.name != history.last_leader)
+    choices = Round({first: ("wal-deleted",), second: ("wiped",)})
+
+    result = play_round(history, choices)
+
+    assert result == RoundResult(Outcome.NO_LOSS, RecoveryMethod.REBUILD)
+
+
 @pytest.mark.suite("power-cuts")
 @pytest.mark.parametrize(("release", "history", "number"), GENERATED_ROUNDS)
 def test_generated_round(

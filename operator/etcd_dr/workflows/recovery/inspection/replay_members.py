@@ -1,6 +1,7 @@
 """Finds out which data each stopped member's files yield, if a recovery may have to rely on them. Nothing is changed.
 
-1. Combine each member's database with its WAL in a scratch directory (`workflows/wal_replay`).
+1. Combine each member's database with its WAL in a scratch directory (`workflows/wal_replay`). If the results show
+   that quorum is lost, repeat that for the member whose last entries an election would commit.
 2. Sample the results, to tell whether they share a history with each other and with the store.
 3. Compare the results record by record (`compare_members.py`).
 
@@ -28,8 +29,10 @@ from etcd_dr.domain.recovery.assessment import (
 )
 from etcd_dr.domain.recovery.data_loss.later_writes import was_taken_from
 from etcd_dr.domain.recovery.inspection.assessor import assess
+from etcd_dr.domain.recovery.inspection.log_election import find_electable_log
 from etcd_dr.domain.recovery.inspection.shared_history import plan_record_reads
 from etcd_dr.domain.recovery.record_samples import RecordSample
+from etcd_dr.domain.wal_replay.raft_log import EntryId
 from etcd_dr.domain.wal_replay.result import WalReplay
 from etcd_dr.errors import Cancelled, EtcdDrError, Failure, NodeError
 from etcd_dr.ports.control_plane import ComparableNode
@@ -87,24 +90,26 @@ class MemberReplayer:
         copies: dict[str, Path] = {}
         with ExitStack() as stack:
             for member in assessment.members_to_replay:
-                try:
-                    state = self._build_state(member, inputs, assessment, stack)
-                except Cancelled:
-                    raise
-                except EtcdDrError as error:
-                    replays[member.node] = ProbeResult.failed(Failure.of(error))
-                    continue
-                replays[member.node] = ProbeResult(state.replay)
-                if state.path is not None:
-                    copies[member.node] = state.path
+                replays[member.node], path = self._try_to_build(member, inputs, assessment, stack)
+                if path is not None:
+                    copies[member.node] = path
             result = ReplayedMembers(replays, {}, DataComparison())
+
+            if (electable := find_electable_log(assess(result.apply(inputs)))) is not None:
+                winner, last_entry = electable
+                member = next((m for m in assessment.members_to_replay if m.node == winner.node), winner)
+                replay, path = self._try_to_build(member, inputs, assessment, stack, committed=[last_entry])
+                if path is not None and replay.value and replay.value.applied_index > (winner.applied_index or 0):
+                    result = replace(result, replays=replays | {member.node: replay})
+                    copies[member.node] = path
 
             assessment = assess(result.apply(inputs))
             readers = self._open_readers(result.apply(inputs), assessment, copies, stack)
             result = replace(result, samples=read_samples(readers, result.apply(inputs), assessment))
 
             inputs = result.apply(inputs)
-            if members := _members_to_compare(assess(inputs)):
+            assessment = assess(inputs)
+            if members := _members_to_compare(assessment) or _copied_members_to_start(assessment, copies):
                 result = replace(result, comparison=self.comparer.compare(inputs, members, copies=copies))
             return result
 
@@ -126,8 +131,30 @@ class MemberReplayer:
                     copies[member.node] = self.comparer.copy_database(member, inputs, stack)
         return readers | {node: partial(_read_records, path) for node, path in copies.items()}
 
+    def _try_to_build(
+        self,
+        member: MemberAssessment,
+        inputs: AssessmentInput,
+        assessment: Assessment,
+        stack: ExitStack,
+        *,
+        committed: Sequence[EntryId] = (),
+    ) -> tuple[ProbeResult[WalReplay], Path | None]:
+        try:
+            state = self._build_state(member, inputs, assessment, stack, committed)
+        except Cancelled:
+            raise
+        except EtcdDrError as error:
+            return ProbeResult.failed(Failure.of(error)), None
+        return ProbeResult(state.replay), state.path
+
     def _build_state(
-        self, member: MemberAssessment, inputs: AssessmentInput, assessment: Assessment, stack: ExitStack
+        self,
+        member: MemberAssessment,
+        inputs: AssessmentInput,
+        assessment: Assessment,
+        stack: ExitStack,
+        committed: Sequence[EntryId],
     ) -> MemberState:
         comparer = self.comparer
         context = comparer.context
@@ -151,7 +178,7 @@ class MemberReplayer:
             bases = stored_bases(
                 inputs.snapshots, comparer.archive, decoder=comparer.decoder, is_same_history=is_same_history
             )
-        evidence = OtherEvidence(peers=assessment.peer_logs(member), snapshots=bases)
+        evidence = OtherEvidence(peers=assessment.peer_logs(member), committed=committed, snapshots=bases)
         expected_bytes = (size_bytes or 0) + comparer.reserve_bytes(inputs)
         directory = stack.enter_context(self.dependencies.directories.open(expected_bytes=expected_bytes))
         return build_member_state(files, evidence, directory=directory, dependencies=self.dependencies)
@@ -163,6 +190,14 @@ def _members_to_compare(assessment: Assessment) -> Sequence[MemberAssessment]:
     # The user may declare the other members lost, and the copies no longer exist by then.
     sources = [member for member in assessment.members if member.can_be_source and member.revision is not None]
     return sources if len(sources) > 1 else ()
+
+
+def _copied_members_to_start(assessment: Assessment, copied_nodes: Collection[str]) -> Sequence[MemberAssessment]:
+    """Return the members to compare before a start. Only another copy reveals a damaged value that predates the WAL."""
+    if assessment.quorum is not QuorumStatus.MAY_RETURN or assessment.data_conflict:
+        return ()
+    copied = [member for member in assessment.members if member.can_be_source and member.node in copied_nodes]
+    return copied if len(copied) > 1 else ()
 
 
 def _read_records(path: Path, revisions: Collection[int]) -> RecordSample:
