@@ -19,7 +19,7 @@ def cluster(name: str, *, revision: int, cluster_id: int = 7) -> RespondingClust
 
 
 def snapshot_of(name: str, *, revision: int) -> Snapshot:
-    manifest = snapshot("11:00", revision=revision, cluster_id="7").manifest
+    manifest = snapshot("2026-03-01T11:00", revision=revision, cluster_id="7").manifest
     return Snapshot.of(manifest.replace(topology=topology_of(cluster(name, revision=revision).newest.members)))
 
 
