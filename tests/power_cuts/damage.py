@@ -125,6 +125,12 @@ def _drop_last_records(disk: Disk, earlier: Sequence[Disk], random: Random) -> N
     disk[frame.name] = replace(disk[frame.name], data=disk[frame.name].data[: frame.start])
 
 
+def _drop_last_commit(disk: Disk, earlier: Sequence[Disk], random: Random) -> None:
+    """Remove the records after the last entry. They only advance the commit index, so etcd does not sync them."""
+    frame = [frame for frame in iter_frames(disk) if frame.index][-1]
+    disk[frame.name] = replace(disk[frame.name], data=disk[frame.name].data[: frame.end])
+
+
 def _delete_wal(disk: Disk, earlier: Sequence[Disk], random: Random) -> None:
     for name in names_of(disk, ".wal"):
         del disk[name]
@@ -183,6 +189,7 @@ FAULTS: dict[str, Fault] = {
     **WAL_FAULTS,
     **RAFT_SNAPSHOT_FAULTS,
     "db-zeroed-first-value": _zero_page_in_value(among_oldest=1),
+    "wal-last-commit-lost": _drop_last_commit,
     "wal-deleted": _delete_wal,
     "wiped": lambda disk, earlier, random: disk.clear(),
 }

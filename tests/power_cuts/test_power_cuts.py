@@ -146,9 +146,13 @@ def test_rebuild_keeps_the_entries_that_an_election_would_commit(
 ) -> None:
     history = recorded("restored-cluster", etcd_binaries)
     first, second = (member.name for member in history.cluster.members if member.name != history.last_leader)
-    choices = Round({first: ("wal-deleted",), second: ("wiped",)})
+    faults = {
+        history.last_leader: ("db-reverted", "wal-last-commit-lost"),
+        first: ("db-reverted", "wal-deleted"),
+        second: ("wiped",),
+    }
 
-    result = play_round(history, choices)
+    result = play_round(history, Round(faults))
 
     assert result == RoundResult(Outcome.NO_LOSS, RecoveryMethod.REBUILD)
 
