@@ -27,7 +27,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta, timezone
-from functools import partial
+from functools import lru_cache, partial
 from itertools import groupby, takewhile
 from math import ceil
 from operator import itemgetter
@@ -434,6 +434,7 @@ class ParsedBackupName:
         return replace(self, taken_at=self.taken_at - utc_offset, assumption=f"the time is in {timezone(utc_offset)}")
 
 
+@lru_cache(maxsize=64)
 def parse_backup_name(path: str) -> ParsedBackupName:
     """Parse the name of a backup file, including any parent folders in `path`."""
     *folders, name = path.split("/")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
@@ -14,7 +14,7 @@ from etcd_dr.domain.backup_names import series_key
 from etcd_dr.domain.external_backups.candidates import BackupCandidate, DatabaseHeader, find_candidates
 from etcd_dr.domain.external_backups.classification import NameMatch, match_name
 from etcd_dr.domain.external_backups.delta_files import DeltaFile, split_deltas
-from etcd_dr.domain.external_backups.file_kind import BackupContent
+from etcd_dr.domain.external_backups.file_kind import DELTA_SNAPSHOT, BackupContent
 from etcd_dr.domain.external_backups.scan_plan import ListedBackupFile, is_native_database, is_native_file
 from etcd_dr.domain.external_backups.unusable_files import UnusableFile
 from etcd_dr.domain.wal_position import is_wal_name
@@ -37,6 +37,7 @@ FILE_ERRORS = (IdentityMissing, DecryptionFailed, FileUnreadable, SnapshotAmbigu
 _PARALLEL_REQUESTS = 8
 _BATCH_FILES = 32
 _MAX_SAMPLED_FILES = 100
+_NOT_READ = FileHead(None)
 _UNKNOWN_TIME = datetime(9000, 1, 1, tzinfo=UTC)
 
 
@@ -71,9 +72,10 @@ def read_contents(
     """`listing` is that of the location, or a part of it. `prefix` is the path of an archive within the search."""
     deltas, files = split_deltas([file for file in listing.files if not is_native_file(file.name)])
     contents = LocationContents(deltas=deltas)
-    candidates = find_candidates(files, prefix=prefix)
-    for candidate, head in zip(candidates, _inspect_heads(location, candidates, dependencies), strict=True):
+    heads = _inspect_heads(location, [file for file in files if not is_wal_name(basename(file.name))], dependencies)
+    for candidate in find_candidates(_without_unrelated(files, heads), prefix=prefix):
         name = location.name_of(candidate.name)
+        head = heads.get(_head_name(candidate), _NOT_READ)
         if candidate.member is not None:
             contents.possible.append(
                 PossibleBackup(candidate, True, head.header if isinstance(head, FileHead) else None)
@@ -103,10 +105,14 @@ def find_probable_backup(location: BackupLocation, *, dependencies: UnwrapDepend
     """Return a recent file that appears to be a backup, for a hint. It reads only the first bytes of a few files."""
     _, files = split_deltas([file for file in location.listing.files if not is_native_file(file.name)])
     candidates = find_candidates(files)[:_MAX_SAMPLED_FILES]
-    for candidate, head in zip(candidates, _inspect_heads(location, candidates, dependencies), strict=True):
+    by_name = {file.name: file for file in files}
+    for candidate in candidates:
+        if candidate.member is not None:
+            return candidate
+        [head] = _inspect_heads(location, [by_name[candidate.name]], dependencies).values()
         kind = head.kind if isinstance(head, FileHead) else None
         is_probable = kind.is_database if kind is not None else match_name(candidate.name) >= NameMatch.KEYWORD
-        if is_probable or candidate.member is not None:
+        if is_probable:
             return candidate
     return None
 
@@ -136,28 +142,54 @@ def _encoded_wal_error(name: str) -> UnsupportedFormat:
     )
 
 
+def _without_unrelated(
+    files: Sequence[ListedBackupFile], heads: Mapping[str, FileHead | EtcdDrError]
+) -> Iterator[ListedBackupFile]:
+    """Omit the files with other known content early, because parsing their names would take most of the time.
+
+    Such a file still matters if it is named like a backup next to it, or belongs to a member.
+    """
+    unrelated = {name for name, head in heads.items() if _has_other_content(head) and "/snap/" not in f"/{name}"}
+    series = {series_key(file.name) for file in files if file.name not in unrelated}
+    return (file for file in files if file.name not in unrelated or series_key(file.name) in series)
+
+
+def _has_other_content(head: FileHead | EtcdDrError) -> bool:
+    if not isinstance(head, FileHead) or head.kind is None or head.kind is DELTA_SNAPSHOT or head.is_encoded:
+        return False
+    return head.kind.content in (BackupContent.TEXT, BackupContent.OTHER)
+
+
+def _head_name(candidate: BackupCandidate) -> str:
+    database = candidate.member.database if candidate.member is not None else None
+    return database.name if database is not None else candidate.name
+
+
 def _inspect_heads(
-    location: BackupLocation, candidates: Sequence[BackupCandidate], dependencies: UnwrapDependencies
-) -> Iterator[FileHead | EtcdDrError]:
+    location: BackupLocation, files: Sequence[ListedBackupFile], dependencies: UnwrapDependencies
+) -> dict[str, FileHead | EtcdDrError]:
+    heads: dict[str, FileHead | EtcdDrError] = {}
     with DaemonThreadPool(_PARALLEL_REQUESTS) as pool:
         read_all = pool.map if location.is_remote else map
-        for start in range(0, len(candidates), _BATCH_FILES):
+        for start in range(0, len(files), _BATCH_FILES):
             dependencies.context.raise_if_cancelled()
-            batch = candidates[start : start + _BATCH_FILES]
-            for candidate, head in zip(batch, read_all(partial(_read_head, location), batch), strict=True):
+            batch = files[start : start + _BATCH_FILES]
+            for file, head in zip(batch, read_all(partial(_read_head, location), batch), strict=True):
+                if isinstance(head, EtcdDrError):
+                    heads[file.name] = head
+                    continue
                 try:
-                    name = location.name_of(candidate.name)
-                    yield inspect_head(head, name=name, dependencies=dependencies) if isinstance(head, bytes) else head
+                    heads[file.name] = inspect_head(head, name=location.name_of(file.name), dependencies=dependencies)
                 except FILE_ERRORS as error:
-                    yield error.with_traceback(None)
+                    heads[file.name] = error.with_traceback(None)
+    return heads
 
 
-def _read_head(location: BackupLocation, candidate: BackupCandidate) -> bytes | EtcdDrError:
-    if not candidate.size_bytes:  # Reading a file in /proc could block.
+def _read_head(location: BackupLocation, file: ListedBackupFile) -> bytes | EtcdDrError:
+    if not file.size_bytes:  # Reading a file in /proc could block.
         return b""
-    database = candidate.member.database if candidate.member is not None else None
     try:
-        with location.read(database.name if database is not None else candidate.name) as chunks:
+        with location.read(file.name) as chunks:
             return read_head(chunks)
     except FILE_ERRORS as error:
         return error.with_traceback(None)

@@ -227,7 +227,8 @@ class _Resolver:
             return resolved
         survey = self.stack.enter_context(closing(Survey(self.options)))
         # One phase for all files, which would otherwise print a line each.
-        with nullcontext() if contents.has_one_backup else self.options.dependencies.context.phase("comparing backups"):
+        context = self.options.dependencies.context
+        with context.phase("comparing backups") if len(contents.possible) > 1 else nullcontext():
             survey.search(location, contents, name=self.place.name, is_only=True)
         series = frozenset(survey.backup_series)
         failed = [file for file in survey.unusable if file.may_be_backup(series)]
