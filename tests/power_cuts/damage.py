@@ -116,6 +116,11 @@ def _zero_wal_block(disk: Disk, earlier: Sequence[Disk], random: Random) -> None
     disk[name] = disk[name].overwritten(block * PAGE_BYTES, bytes(PAGE_BYTES))
 
 
+def _zero_wal_start(disk: Disk, earlier: Sequence[Disk], random: Random) -> None:
+    name = names_of(disk, ".wal")[0]
+    disk[name] = disk[name].overwritten(0, bytes(PAGE_BYTES))
+
+
 def _revert_wal(disk: Disk, earlier: Sequence[Disk], random: Random) -> None:
     _revert_files(disk, random.choice(earlier), ".wal")
 
@@ -188,10 +193,12 @@ FAULTS: dict[str, Fault] = {
     **DATABASE_FAULTS,
     **WAL_FAULTS,
     **RAFT_SNAPSHOT_FAULTS,
+    "wiped": lambda disk, earlier, random: disk.clear(),
+    # Only the fixed rounds use these faults.
     "db-zeroed-first-value": _zero_page_in_value(among_oldest=1),
     "wal-last-commit-lost": _drop_last_commit,
+    "wal-zeroed-start": _zero_wal_start,
     "wal-deleted": _delete_wal,
-    "wiped": lambda disk, earlier, random: disk.clear(),
 }
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -22,16 +22,20 @@ _SINGLE_START_SECONDS = 3.0
 _QUICK_ELECTION = ("--heartbeat-interval=10", "--election-timeout=50")
 
 
-def find_better_procedure(history: History, disks: Mapping[str, Disk], remains: Remains, *, position: int) -> str:
+def find_better_procedure(
+    history: History, disks: Mapping[str, Disk], remains: Remains, *, position: int, started: Collection[str]
+) -> str:
     """Describe a procedure that keeps more than a position in the record, or return an empty string.
 
-    A state with wrong values is better than nothing, but cannot be compared with an older, correct state.
+    A state with wrong values is better than nothing, but cannot be compared with an older, correct state. `started` are
+    the members that the recovery has started unchanged. Starting the same members again would only repeat the election,
+    whose winner is random.
     """
     record = history.load.record
     promising = [name for name in disks if remains.last_traces[name] > record[position].index]
     if position == len(record) - 1 or not promising:
         return ""
-    for procedure, state in _try_procedures(history, disks, promising):
+    for procedure, state in _try_procedures(history, disks, promising, started):
         match = match_state(history, state)
         if match is not None and match.position > position and not (match.wrong_keys and position):
             return f"{procedure} reaches request {match.position} instead of {position}"
@@ -39,10 +43,12 @@ def find_better_procedure(history: History, disks: Mapping[str, Disk], remains: 
 
 
 def _try_procedures(
-    history: History, disks: Mapping[str, Disk], promising: Sequence[str]
+    history: History, disks: Mapping[str, Disk], promising: Sequence[str], started: Collection[str]
 ) -> Iterator[tuple[str, State]]:
-    for state in _start_on(history, {name: disk for name, disk in disks.items() if disk}, size=len(disks)):
-        yield "starting etcd", state
+    with_files = {name: disk for name, disk in disks.items() if disk}
+    if set(with_files) != set(started):
+        for state in _start_on(history, with_files, size=len(disks)):
+            yield "starting etcd", state
     for name in promising:
         for edit, disk in _edits(disks[name]):
             # The only member needs no flag, and a plain start also applies the entries after the commit index.

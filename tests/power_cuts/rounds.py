@@ -135,6 +135,7 @@ class _Recovery:
     kept: Sequence[Match] = (NOTHING,)
     notice: str = ""
     false_alarm: str = ""
+    started: Sequence[str] = ()
 
 
 def play_round(history: History, choices: Round) -> RoundResult:
@@ -155,7 +156,7 @@ def play_round(history: History, choices: Round) -> RoundResult:
         recovery.outcome,
         recovery.method,
         readable_loss=next(filter(None, readable_losses), ""),
-        better_procedure=find_better_procedure(history, disks, remains, position=position),
+        better_procedure=find_better_procedure(history, disks, remains, position=position, started=recovery.started),
         false_alarm=recovery.false_alarm,
         has_lost_traces=any(has_lost_traces(history, remains, kept) for kept in recovery.kept),
     )
@@ -228,7 +229,10 @@ def _follow_advice(history: History, disks: Mapping[str, Disk], remains: Remains
             if choices.runs_to_end and not chosen.method.chooses_data:
                 _replace_failed_member(history, states[0])
             outcome = Outcome.WRONG_VALUE if Outcome.WRONG_VALUE in outcomes else outcomes[0]
-            return _Recovery(outcome, chosen.method, kept, "\n".join((*chosen.because, *chosen.warnings)), false_alarm)
+            notice = "\n".join((*chosen.because, *chosen.warnings))
+            is_plain_start = attempt == 0 and chosen.method is RecoveryMethod.START
+            started = chosen.target.split(",") if is_plain_start else ()
+            return _Recovery(outcome, chosen.method, kept, notice, false_alarm, started)
         # The attempt has failed. etcd may have changed the files, for example by cutting off a torn WAL record.
         history.driver.stop_all()
         current = {member.name: read_disk(member) for member in history.cluster.members}

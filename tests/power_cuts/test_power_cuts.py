@@ -157,6 +157,22 @@ def test_rebuild_keeps_the_entries_that_an_election_would_commit(
     assert result == RoundResult(Outcome.NO_LOSS, RecoveryMethod.REBUILD)
 
 
+@pytest.mark.suite("integration")
+def test_counts_a_wal_with_a_damaged_start_toward_the_majority(
+    recorded: RecordHistory, etcd_binaries: EtcdBinaries
+) -> None:
+    faults = {
+        "m1": ("db-reverted", "wal-last-commit-lost", "wal-zeroed-start"),
+        "m2": ("db-zeroed", "wal-last-commit-lost", "wal-zeroed-start"),
+        "m3": ("db-zeroed", "wal-last-commit-lost", "wal-zeroed-start"),
+    }
+
+    result = play_round(recorded("restored-cluster", etcd_binaries), Round(faults))
+
+    assert result.method is RecoveryMethod.REBUILD
+    assert not result.complaints
+
+
 @pytest.mark.suite("power-cuts")
 @pytest.mark.parametrize(("release", "history", "number"), GENERATED_ROUNDS)
 def test_generated_round(

@@ -7,7 +7,7 @@ leader has replaced them, and a majority of the voters would then have seen its 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, QuorumStatus
@@ -15,7 +15,7 @@ from etcd_dr.domain.wal_replay.raft_log import EntryId
 
 
 def find_electable_log(assessment: Assessment) -> tuple[MemberAssessment, EntryId] | None:
-    """Return the member that would be elected and its last entry, if its replay has stopped before that entry.
+    """Return the member with the newest log and the last entry to keep, if every replay has stopped before that entry.
 
     A cluster that can regain quorum holds its own election, and the log of a single voter is always replayed in full.
     """
@@ -25,14 +25,26 @@ def find_electable_log(assessment: Assessment) -> tuple[MemberAssessment, EntryI
     logs = [(member, last) for member in members if member.is_voter and (last := _last_entry(member)) is not None]
     if not logs:
         return None
-    winner, last = max(logs, key=lambda log: (log[1].term, log[1].index))
-    is_applied = any((member.applied_index or 0) >= last.index for member in members)
+    winner, last = max(logs, key=lambda log: (log[1].term, log[1].index, log[0].applied_index or 0))
+    needed = quorum_size(len(assessment.voters))
+    index = last.index if _would_win(winner, last, members, needed) else _majority_index(last, members, needed)
+    if any((member.applied_index or 0) >= index for member in members):
+        return None
+    return winner, EntryId(last.term, index)
+
+
+def _would_win(winner: MemberAssessment, last: EntryId, members: Sequence[MemberAssessment], needed: int) -> bool:
     has_later_leader = any(term > last.term for member in members for term in _seen_terms(member))
     # A WAL that has lost its end shows an old term, so a vote also requires the term of the database.
     votes = sum(member.is_voter and (member is winner or bool(_stored_term(member))) for member in members)
-    if is_applied or has_later_leader or votes < quorum_size(len(assessment.voters)):
-        return None
-    return winner, last
+    return not has_later_leader and votes >= needed
+
+
+def _majority_index(last: EntryId, members: Sequence[MemberAssessment], needed: int) -> int:
+    """Return how far a majority has the log. Unlike the first replay, this counts the entries after a damaged block."""
+    wals = filter(None, (member.readable_wal for member in members if member.is_voter))
+    indexes = sorted(min(wal.last_index, last.index) for wal in wals if wal.last_term == last.term)
+    return indexes[-needed] if len(indexes) >= needed else 0
 
 
 def _last_entry(member: MemberAssessment) -> EntryId | None:
