@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.workflows.external_backups.data_time import newest_time_in
+from etcd_dr.workflows.snapshots.data_time import newest_time_in
 from real.lost_objects import open_admin_api
 from real.peers.etcd_tools import StockTools
 from real.peers.kube_apiserver import KubeApiserver

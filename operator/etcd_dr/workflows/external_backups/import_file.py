@@ -55,7 +55,6 @@ from etcd_dr.ports.files import FileSink
 from etcd_dr.ports.object_store import ObjectStore, OnOmitted, StoreEntry
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.external_backups.data_directory import BackupDependencies, OpenBackup, open_backup
-from etcd_dr.workflows.external_backups.data_time import last_renewal_in, newest_time_in
 from etcd_dr.workflows.external_backups.keys import describe_unused_keys
 from etcd_dr.workflows.external_backups.locations import BackupPlace, locate_key
 from etcd_dr.workflows.external_backups.resolve import ResolvedBackup, resolve_backup
@@ -73,6 +72,7 @@ from etcd_dr.workflows.snapshots.commit import (
     stored_usage,
     topology_of,
 )
+from etcd_dr.workflows.snapshots.data_time import last_renewal_in, newest_time_in
 from etcd_dr.workflows.snapshots.database import PlainFile, verify_intact
 from etcd_dr.workflows.snapshots.expectations import find_expectations
 from etcd_dr.workflows.transfer import SnapshotUploader, StoredCopy

@@ -34,10 +34,10 @@ from etcd_dr.workflows.external_backups.contents import (
     read_contents,
 )
 from etcd_dr.workflows.external_backups.data_directory import OpenBackup, verify_backup
-from etcd_dr.workflows.external_backups.data_time import newest_time_in
 from etcd_dr.workflows.external_backups.members import open_member
 from etcd_dr.workflows.external_backups.sources import BackupLocation, BackupSource
 from etcd_dr.workflows.external_backups.unwrap import MAX_PLAIN_BYTES, UnwrapDependencies, remove_layers
+from etcd_dr.workflows.snapshots.data_time import newest_time_in
 
 _FULL_READ_BYTES = 256 << 20
 _OTHER_BACKUP = "Check the source for another backup."

@@ -74,7 +74,6 @@ from etcd_dr.workflows.control_plane_files import (
 )
 from etcd_dr.workflows.defragmentation_record import await_defragmentation
 from etcd_dr.workflows.dependencies import ensure_configured
-from etcd_dr.workflows.external_backups.data_time import last_renewal_in
 from etcd_dr.workflows.health.observe_members import LiveCluster, observe_members
 from etcd_dr.workflows.snapshots.ancestry import NewDatabase, Predecessors
 from etcd_dr.workflows.snapshots.attempt import (
@@ -93,6 +92,7 @@ from etcd_dr.workflows.snapshots.commit import (
     topology_of,
 )
 from etcd_dr.workflows.snapshots.confirmation import SourceConfirmation
+from etcd_dr.workflows.snapshots.data_time import last_renewal_in
 from etcd_dr.workflows.snapshots.expectations import find_expectations
 from etcd_dr.workflows.snapshots.key_files import try_key_files
 from etcd_dr.workflows.snapshots.original import is_original_running

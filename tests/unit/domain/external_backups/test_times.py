@@ -17,7 +17,7 @@ from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import ExternalBackupLocation, TopologyMember
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import SnapshotDamaged, TimeUnknown
-from etcd_dr.workflows.external_backups.data_time import newest_time_in
+from etcd_dr.workflows.snapshots.data_time import newest_time_in
 from fakes.catalog import catalog_of, snapshot, utc_time
 from fakes.etcd_database import EtcdDatabase
 
