@@ -9,7 +9,8 @@ from random import Random
 
 import pytest
 
-from builders.stopped_member import CountingReplayer, StoppedMember, encode, values_of
+from builders.stopped_member import PAGE_BYTES, CountingReplayer, StoppedMember, encode, values_of
+from etcd_dr.boltdb.single_pages import read_metas
 from etcd_dr.domain.wal_replay.result import BaseState
 from fakes.etcd_database import EtcdDatabase
 from fakes.member_log import Request, alarm, bytes_field, delete, put, txn, update, varint_field
@@ -232,6 +233,26 @@ def test_previous_transaction_replaces_a_last_one_with_old_contents(
 
     assert state.replay.base is BaseState.PREVIOUS_TRANSACTION
     assert values_of(state)[b"/last"] == b"the real value"
+
+
+def test_previous_transaction_is_checked_too(member: StoppedMember, fresh_cluster: Callable[..., LocalCluster]) -> None:
+    cluster = fresh_cluster(size=1, flags=("--backend-batch-limit=1",))
+    with cluster.gateway() as etcd:
+        etcd.put(b"/large", LARGE)
+        for number in range(20):
+            etcd.put(b"/app/%d" % number, b"x" * 500)
+    cluster.kill()
+    data_dir = cluster.members[0].data_dir
+    content = (data_dir / "member/snap/db").read_bytes()
+    root = read_metas(memoryview(content))[0].root * PAGE_BYTES
+    member.database = bytearray(content[:root] + bytes(PAGE_BYTES) + content[root + PAGE_BYTES :])
+    while LARGE in member.database:  # Free pages can have further copies.
+        member.overwrite_page_in(LARGE, b"\0")
+    member.wal = {path.name: path.read_bytes() for path in data_dir.glob("*/wal/*.wal")}
+
+    values = values_of(member.build_state())
+
+    assert (values[b"/large"], len(values)) == (LARGE, 21)
 
 
 def enable_authentication() -> list[bytes]:
