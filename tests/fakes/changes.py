@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import datetime
 from itertools import groupby
 
@@ -40,11 +41,12 @@ class RecordedLog:
             self.revision = revision
         return self.revision
 
-    def store(self, *, until: datetime) -> Segment:
+    def store(self, *, until: datetime, current_at: datetime | None = None) -> Segment:
         """Store the changes received since the previous call as one segment, which may be empty."""
         changes = self._writer.changes
         payload = self._writer.payload()
         batch = RecordedBatch(self._first, self.revision, self._since, until, changes, payload, "cdf818194e3a8c32")
+        batch = replace(batch, current_at=current_at)
         segment, self._last = store_segment(
             self._archive, self._recording_id, batch, encoder=self._encoder, previous=self._last
         )

@@ -29,6 +29,7 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.method_choice import NO_CHOICE, RecoveryChoice
 from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, TakeSnapshot
 from etcd_dr.domain.snapshots.selection import AtTime, parse_selector, parse_time_selector
+from etcd_dr.domain.text import format_timestamp
 from etcd_dr.errors import Cancelled, IdentityMissing, NothingPossible, StoreDenied, UsageError
 from etcd_dr.hints import hint_commands
 from etcd_dr.ports.codec import Decoder
@@ -165,6 +166,21 @@ def test_restores_to_the_end_of_the_log_if_all_members_are_lost(recovery: Recove
     for node in recovery.control_plane.nodes:
         assert node.data is not None
         assert b"value of /registry/configmaps/shop/prices" in node.data.database
+
+
+@pytest.mark.parametrize(("second", "complete_until"), [(46, 40), (52, 40), (58, 58)])
+def test_loss_of_a_point_in_a_lagging_period_starts_before_that_period(
+    recovery: RecoveryHarness, history: History, second: int, complete_until: int
+) -> None:
+    for received, current_at in ((45, history.time_at(40)), (55, None), (65, None)):
+        recovery.database.put(SETTINGS, b"%d" % received)
+        history.log.receive_changes(at=history.time_at(received))
+        history.log.store(until=history.time_at(received + 5), current_at=current_at)
+    recovery.clock.advance(30)
+
+    loss = propose_restore(recovery, history.options_at(second)).loss
+
+    assert f"after {format_timestamp(history.time_at(complete_until))}" in loss.text
 
 
 def test_snapshot_restore_bumps_the_revision_past_the_end_of_the_log(

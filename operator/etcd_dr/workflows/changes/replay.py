@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import TypeVar
 
 from etcd_dr.concurrency import DaemonThreadPool
-from etcd_dr.domain.changes.change_log import RestorePoint, Segment, SegmentRecord
+from etcd_dr.domain.changes.change_log import RestorePoint, Segment, SegmentRecord, UnconfirmedEnd
 from etcd_dr.domain.changes.payload import ChangeBatch, ChangeEvent, parse_payload
 from etcd_dr.domain.protobuf import MalformedProtobuf
 from etcd_dr.domain.snapshots.revision_bump import revision_of
@@ -95,6 +95,7 @@ class ChangeReplay:
 
     Attributes:
     - `revision` and `at` are the revision and time of the last change read, initialized from the snapshot.
+    - `unconfirmed_end` is set if the last changes that were read may have come from a lagging member.
     - `leases` maps lease IDs to their granted TTLs in seconds. The TTL is 0 if the lease no longer existed when the
       recorder queried it.
     - `cluster_id` is the snapshot's cluster ID. If it is set, segments from other clusters are rejected.
@@ -106,6 +107,7 @@ class ChangeReplay:
         self._decoder = decoder
         self.revision = revision_of(restore_point.snapshot)
         self.at = restore_point.snapshot.taken_at
+        self.unconfirmed_end: UnconfirmedEnd | None = None
         self.leases: dict[int, int] = {}
         self.cluster_id = restore_point.snapshot.summary.cluster_id
         self._is_done = False
@@ -185,6 +187,11 @@ class ChangeReplay:
             first, changes.count_received_by(at) if target_revision is None else changes.count_up_to(target_revision)
         )
         self._is_done = last < len(changes)
+        current_at = record.current_at
+        before = self.unconfirmed_end
+        if current_at is None and self._is_done and before is not None and record.since <= before.until:
+            current_at = before.current_at  # The member has caught up, but possibly only after the restore point.
+        self.unconfirmed_end = UnconfirmedEnd.of(current_at, record.until)
         self.leases |= changes.leases
         part = changes.part(first, last)
         if len(part):

@@ -464,6 +464,8 @@ def _restore_loss(situation: RecoverySituation, choice: SnapshotChoice, snapshot
     at = snapshot.current_at or snapshot.taken_at
     if point is not None:
         at = situation.log.current_at(point.at) if situation.log is not None else point.at
+        if choice.log_result is not None and choice.log_result.unconfirmed_end is not None:
+            at = min(at, choice.log_result.unconfirmed_end.limit(point.at))
     if regression is not None and not situation.is_from_rebootstrapped_cluster(snapshot):
         reason = explain_unknown_age(assessment, snapshot, situation.snapshots) if point is None else ""
         return restore_loss_after_data_loss(assessment, regression, at=at, unknown_age_reason=reason)

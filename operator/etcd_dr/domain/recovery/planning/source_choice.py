@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
-from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
+from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint, UnconfirmedEnd
 from etcd_dr.domain.changes.selection import RestorePointSelection, select_restore_point, select_snapshot
 from etcd_dr.domain.cluster import format_etcd_id, parse_etcd_id
 from etcd_dr.domain.external_backups.ledger import group_backups_by_cluster
@@ -73,6 +73,7 @@ class LogReadResult:
     problem: str = ""
     is_explicit: bool = False
     is_damaged: bool = False
+    unconfirmed_end: UnconfirmedEnd | None = None
 
     @property
     def snapshot(self) -> Snapshot:

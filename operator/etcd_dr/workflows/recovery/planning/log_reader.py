@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
 
-from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
+from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint, UnconfirmedEnd
 from etcd_dr.domain.changes.selection import RestorePointSelection
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.recovery.candidate import LogRestorePoint
@@ -71,6 +71,7 @@ class RecoveryLogReader:
             problem=problem,
             is_explicit=is_explicit,
             is_damaged=is_damaged,
+            unconfirmed_end=progress.unconfirmed_end,
         )
 
 
@@ -87,6 +88,7 @@ class _LogReadProgress:
         self._sha256 = hashlib.sha256()
         self.revision = revision_of(requested.snapshot)
         self.at = requested.start_at
+        self.unconfirmed_end: UnconfirmedEnd | None = None
         self.changes = 0
         self.size_bytes = 0
 
@@ -98,6 +100,7 @@ class _LogReadProgress:
             self.changes += len(part)
             self.revision = changes.revision
             self.at = max(self.at, changes.at)
+            self.unconfirmed_end = changes.unconfirmed_end
 
     def to_restore_point(self, at: datetime) -> LogRestorePoint:
         return LogRestorePoint(
