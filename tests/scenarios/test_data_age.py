@@ -16,7 +16,7 @@ from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.recording import RecordingSettings, change_log_status
 from etcd_dr.domain.changes.selection import select_restore_point
 from etcd_dr.domain.findings import Severity
-from etcd_dr.domain.readiness.objectives import ObjectiveStatus, evaluate_rpo
+from etcd_dr.domain.readiness.objectives import Objectives, ObjectiveStatus, evaluate_objectives, evaluate_rpo
 from etcd_dr.domain.snapshots.data_age import format_data_age, latest_data_time
 from etcd_dr.domain.snapshots.evaluation import evaluate_age
 from etcd_dr.domain.snapshots.manifest import SourceFacts
@@ -34,6 +34,7 @@ from fakes.clock import START_TIME
 from fakes.codec import FakeEncoder
 from fakes.etcd import FakeEtcdMember, snapshot_file
 from fakes.etcd_database import EtcdDatabase
+from scenarios.external_backups import ExternalBackupMonitor
 
 MINUTE = timedelta(minutes=1)
 HOUR = timedelta(hours=1)
@@ -179,7 +180,10 @@ def test_stored_manifest_without_the_time_is_dated_from_the_store(
     assert env.catalog.snapshots[-1].current_at == current_at
 
 
-@pytest.mark.parametrize(("age", "status"), [(MINUTE, ObjectiveStatus.UNKNOWN), (2 * HOUR, ObjectiveStatus.BROKEN)])
+@pytest.mark.parametrize(
+    ("age", "status"),
+    [(MINUTE, ObjectiveStatus.UNKNOWN), (55 * MINUTE, ObjectiveStatus.AT_RISK), (2 * HOUR, ObjectiveStatus.BROKEN)],
+)
 def test_date_of_a_file_can_break_the_rpo_but_cannot_meet_it(
     env: FakeEnvironment, age: timedelta, status: ObjectiveStatus
 ) -> None:
@@ -189,6 +193,46 @@ def test_date_of_a_file_can_break_the_rpo_but_cannot_meet_it(
     rpo = evaluate_rpo(env.catalog, HOUR, now=START_TIME)
 
     assert (rpo.status, rpo.age, rpo.min_age) == (status, None, age)
+
+
+@pytest.mark.parametrize("name", ["snapshot.db", "etcd-2026-08-{day}.db"])
+def test_fresh_files_of_a_cron_job_raise_no_alarm(tmp_path: Path, name: str) -> None:
+    monitor = ExternalBackupMonitor(tmp_path)
+    monitor.restart(objectives=ObjectivesSection(rpo=36 * HOUR))
+
+    for day in range(20, 25):
+        monitor.add_file(name.format(day=day))
+        monitor.scan(minutes_later=10)
+        monitor.scan(minutes_later=23 * 60 + 50)
+        report = evaluate_objectives(monitor.catalog, Objectives(rpo=36 * HOUR), now=monitor.clock.now())
+
+        assert monitor.findings == {}
+        assert (report.rpo.age, report.actionable_status.exit_status) == (None, 0)
+        assert not report.history.missed
+
+
+def test_unknown_age_of_a_lagging_member_is_not_a_success(env: FakeEnvironment) -> None:
+    env.add_stored_snapshot(lagging(START_TIME, revision=100))
+
+    report = evaluate_objectives(env.catalog, Objectives(rpo=HOUR), now=START_TIME)
+
+    assert report.actionable_status is ObjectiveStatus.UNKNOWN
+
+
+@pytest.mark.parametrize(
+    ("renewals", "uncompacted", "current_at"), [((), 0, None), ((EARLIER,), 0, EARLIER), ((), 1, START_TIME)]
+)
+def test_result_of_etcdbrctl_compact_is_not_dated_by_its_name(
+    env: FakeEnvironment, renewals: tuple[datetime, ...], uncompacted: int, current_at: datetime | None
+) -> None:
+    database = database_with_renewals(*renewals)
+    database.compact(database.revision - uncompacted)
+    file = env.directory / f"Full-00000000-{database.revision:08}-{START_TIME.timestamp():.0f}"
+    file.write_bytes(snapshot_file(database.to_bytes()))
+
+    imported = import_file(file, ImportRequest("test"), env.catalog, dependencies=env.ports).snapshot
+
+    assert (imported.taken_at, imported.current_at) == (START_TIME, current_at)
 
 
 def test_time_selects_the_newest_data_and_not_the_newest_copy(env: FakeEnvironment) -> None:

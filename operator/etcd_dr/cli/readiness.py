@@ -84,7 +84,7 @@ def objectives(invocation: Invocation, *, drills: int) -> int:
     invocation.print_result(
         ObjectivesDocument.of(report, recent_drills), _objectives_page(invocation, report, recent_drills)
     )
-    return report.status.exit_status
+    return report.actionable_status.exit_status
 
 
 def _objectives_page(
@@ -145,11 +145,12 @@ def _history_rows(history: RpoHistory) -> _FactRows:
             "error budget",
             f"{budget_left:.0%} remaining ({used})" if budget_left > 0 else (f"exhausted ({used})", "bad"),
         )
-    yield "longest exposure", f"{format_duration(history.worst)} of writes would have been lost"
+    if history.share is not None or not history.unknown:
+        yield "longest exposure", f"{format_duration(history.worst)} of writes would have been lost"
     if history.unknown:
         yield (
             "no data",
-            f"for {format_duration(history.unknown)} (snapshots deleted by retention)",
+            f"for {format_duration(history.unknown)} (snapshots deleted by retention, or data of unknown age)",
         )
 
 

@@ -84,7 +84,7 @@ class ObjectivesDocument(JsonDocument):
             cluster=report.cluster,
             judged_at=report.at,
             status=report.status,
-            exit_status=report.status.exit_status,
+            exit_status=report.actionable_status.exit_status,
             rpo=RpoStatusDocument.of(report.rpo),
             rto=RtoStatusDocument.of(report.rto),
             history=None if report.history is None else RpoHistoryDocument.of(report.history),

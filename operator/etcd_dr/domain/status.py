@@ -109,7 +109,7 @@ class ClusterOverview:
     def severity(self) -> Severity:
         severities = [worst_severity([*self.health.findings, *self.reasons])]
         if self.objectives is not None:
-            severities.append(_OBJECTIVE_SEVERITIES[self.objectives.status])
+            severities.append(_OBJECTIVE_SEVERITIES[self.objectives.actionable_status])
         if self.recovery is not None:
             severities.append(self.recovery.finding.severity)
         worst = max(severities, key=lambda severity: severity.rank)
@@ -154,8 +154,7 @@ class ClusterOverview:
         if readiness.rpo is None:
             return BackupState.UNKNOWN
         # The date of a file does not bound the loss, but it shows whether the backups arrive on time.
-        is_dated_file = readiness.rpo.min_age is not None and not readiness.source.summary.may_lag
-        if readiness.rpo.age is None and not is_dated_file and not readiness.rpo.is_broken_by_unknown_age:
+        if readiness.rpo.age is None and not (readiness.rpo.is_dated_by_file or readiness.rpo.is_broken_by_unknown_age):
             return BackupState.UNKNOWN
         if _has_problem(readiness.reasons, "schedule.none"):
             return BackupState.UNSCHEDULED

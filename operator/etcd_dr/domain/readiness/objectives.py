@@ -92,6 +92,7 @@ class RpoStatus:
     Attributes:
     - `age`: The age of the data in the newest verified snapshot, or None if it is unknown.
     - `min_age`: The age of the snapshot itself, if the age of its data is unknown.
+    - `is_dated_by_file`: Whether the age is unknown only because the backup has nothing but the date of its file.
     - `projected`: The expected age just before the next snapshot is verified.
     - `breaks_at`: When the RPO will be breached if no new snapshot is taken.
     - `max_scheduled_loss`: The worst-case loss if every scheduled run succeeds.
@@ -111,6 +112,7 @@ class RpoStatus:
     max_scheduled_loss: timedelta | None = None
     covered_until: datetime | None = None
     min_age: timedelta | None = None
+    is_dated_by_file: bool = False
 
     @property
     def is_broken_by_unknown_age(self) -> bool:
@@ -182,8 +184,8 @@ def evaluate_rpo(
             max_scheduled_loss=max_scheduled_loss if log.settings.is_enabled else None,
         )
     if until is None:
-        status, reason, next_step = _describe_unknown_loss(newest, age, objective, schedule)
-        return build_status(status, reason, next_step, min_age=age)
+        status, reason, next_step = _describe_unknown_loss(newest, age, ready_at, objective, schedule)
+        return build_status(status, reason, next_step, min_age=age, is_dated_by_file=not newest.summary.may_lag)
     projected = ready_at - until if ready_at is not None else None
     if changes is not None and (log.is_active if log is not None else changes.is_starting_from(newest)):
         projected = max(age, changes.settings.interval)
@@ -212,17 +214,24 @@ def _find_later_log_end(changes: ChangeLogStatus, newest: Snapshot) -> datetime 
 
 
 def _describe_unknown_loss(
-    newest: Snapshot, min_age: timedelta, objective: timedelta | None, schedule: ScheduleForecast
+    newest: Snapshot,
+    min_age: timedelta,
+    ready_at: datetime | None,
+    objective: timedelta | None,
+    schedule: ScheduleForecast,
 ) -> tuple[ObjectiveStatus, str, str]:
+    """The time of the copy can show that the RPO is at risk or missed, but not that it is met."""
     cause = f"the age of the newest verified snapshot is unknown {explain_unknown_time(newest)}"
     next_step = LAGGING_MEMBER_HINT if newest.summary.may_lag else _DATE_FILES_HINT
     if objective is None:
         return ObjectiveStatus.UNSET, f"cannot determine the potential data loss: {cause}", ""
-    if min_age <= objective:
+    min_projected = ready_at - newest.taken_at if ready_at is not None else None
+    status, reason = _rpo_status(min_age, min_projected, objective, failures=schedule.failures)
+    if status is ObjectiveStatus.MET:
         return ObjectiveStatus.UNKNOWN, f"cannot determine the potential data loss: {cause}", next_step
     if not newest.summary.may_lag:
-        next_step = _rpo_hint(ObjectiveStatus.BROKEN, schedule, None)
-    return ObjectiveStatus.BROKEN, f"at least {_describe_loss(min_age, objective)}", next_step
+        next_step = _rpo_hint(status, schedule, None)
+    return status, f"at least {reason}", next_step
 
 
 def _rpo_hint(status: ObjectiveStatus, schedule: ScheduleForecast, log: ChangeLogStatus | None) -> str:
@@ -454,6 +463,15 @@ class ObjectivesReport:
     def status(self) -> ObjectiveStatus:
         order = ("broken", "at-risk", "unknown", "met", "unset")
         return min(self.rpo.status, self.rto.status, key=order.index)
+
+    @property
+    def actionable_status(self) -> ObjectiveStatus:
+        """The status that determines the exit status.
+
+        Backup files without an exact time leave the RPO unknown for good, which is no fault while they arrive on time.
+        """
+        is_on_time = self.rpo.is_dated_by_file and self.rpo.status is ObjectiveStatus.UNKNOWN
+        return self.rto.status if is_on_time else self.status
 
 
 def evaluate_objectives(

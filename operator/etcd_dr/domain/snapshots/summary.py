@@ -43,7 +43,7 @@ TIME_LABEL = "import.taken_at"
 ESTIMATED_TIME_LABEL = "import.time_estimated"
 """The label of a snapshot whose timestamp is from a name without an exact time, and could not be confirmed."""
 COPY_TIME_LABEL = "import.time_of_copy"
-"""The label of a data directory whose timestamp is from its name. The member may have stopped long before that time."""
+"""The label of a data directory or a rebuilt snapshot whose timestamp is from its name. The data can be much older."""
 DISASTER_COPY_REASON = "disaster-copy"
 UPPER_BOUND_TIME_SOURCES = ("file", "present")
 

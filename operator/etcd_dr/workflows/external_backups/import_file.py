@@ -506,7 +506,7 @@ class FileImport:
                 TIME_LABEL: time.origin,
                 "import.trailer": "appended" if digests.appended else "original",
                 **({ESTIMATED_TIME_LABEL: "true"} if time.is_estimate else {}),
-                **({COPY_TIME_LABEL: "true"} if self.plain.member is not None and time.origin == "name" else {}),
+                **({COPY_TIME_LABEL: "true"} if time.origin == "name" and self._may_be_later_copy(status) else {}),
                 **({_REBUILT_LABEL: "true"} if request.is_rebuilt else {}),
                 **self._server_token_labels(),
             },
@@ -514,6 +514,17 @@ class FileImport:
             expects=find_expectations(
                 self.plain.path, cluster=dependencies.archive.cluster, login=None, context=dependencies.context
             ),
+        )
+
+    def _may_be_later_copy(self, status: DatabaseStatus) -> bool:
+        """Return whether the time in the name can be much later than the last write that the data received.
+
+        `etcdbrctl compact` builds a full snapshot from stored backups, compacts it at its last revision, and names it
+        with the current time (pkg/compactor/compactor.go in etcd-backup-restore).
+        """
+        is_full_snapshot = self.plain.name.last_revision is not None
+        return self.plain.member is not None or (
+            is_full_snapshot and status.compact_revision >= status.current_revision
         )
 
     def _server_token_labels(self) -> dict[str, str]:
