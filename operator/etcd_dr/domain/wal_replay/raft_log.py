@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
-from typing import NamedTuple
 
 from crc32c import crc32c
 
@@ -51,7 +50,8 @@ class EntryId:
     index: int
 
 
-class RaftEntry(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class RaftEntry:
     index: int
     is_conf_change: bool
     data: bytes
