@@ -73,6 +73,8 @@ class PlannerSession:
     def __init__(self, source: PlanningResult | Reassess, *, node_error: EtcdDrError | None = None) -> None:
         self._source = source
         self.node_error = node_error
+        self.warnings: list[str] = []
+        self.warn = self.warnings.append
         self.target = SimpleNamespace(require_store=lambda: None, has_members=True, new_nodes=())
         self.context = SimpleNamespace(cancellation=SimpleNamespace(is_cancelled=False))
 

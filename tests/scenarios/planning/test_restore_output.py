@@ -18,15 +18,19 @@ from builders.recovery import RecoveryHarness
 from builders.repetition import repeated_statements
 from builders.restore_output import (
     WITH_METHOD_LIST,
+    PlannerSession,
     assert_concise,
     assert_restore_follows_recommendation,
     confirmed_plan,
     restore_choice,
+    run_dialog,
     run_restore,
 )
+from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.cli.output import Screen, draw, render_to_string
 from etcd_dr.cli.recovery.next_steps import MAX_LINES, next_steps_list
 from etcd_dr.cli.recovery.progress import RecoveryProgressPrinter
+from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.result_pages import outcome_page
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.losses import describe_loss
@@ -36,6 +40,8 @@ from etcd_dr.domain.recovery.reporting.report import report_markdown
 from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.snapshots.selection import parse_selector
 from etcd_dr.errors import Cancelled, NodeDenied, NothingPossible, StoreUnreachable
+from etcd_dr.hints import hint_commands
+from etcd_dr.workflows.recovery.dialog import RestoreRequest
 from etcd_dr.workflows.recovery.planning.proposal import PlanAuthor
 from fakes.control_plane import NODE_TYPES
 
@@ -155,6 +161,19 @@ def test_yes_starts_intact_members_unless_a_restore_point_is_specified(planning:
     assert plan.method is RecoveryMethod.START
     with pytest.raises(NothingPossible, match="another recovery method loses less data"):
         confirmed_plan(planning.assess(), restore_choice().with_options(selector=parse_selector("latest")), yes=True)
+
+
+def test_yes_reports_that_a_start_is_no_rollback(planning: PlanningHarness) -> None:
+    planning.save_snapshot()
+    planning.stop(*ALL_MEMBERS)
+    session = PlannerSession(planning.assess())
+    prompter = Prompter(io.StringIO(), Screen(io.StringIO()), subject="prod", cancellation=CancellationSwitch())
+
+    run_dialog(session, RestoreRequest(choice=restore_choice(), yes=True), prompter)
+
+    [warning] = session.warnings
+    snapshot_id = session.assess(restore_choice()).restore.target
+    assert hint_commands(warning)[-1] == f"etcd-dr restore {snapshot_id} --allow-data-loss"
 
 
 @pytest.mark.parametrize("method", [RecoveryMethod.REPAIR, RecoveryMethod.REPLACE, RecoveryMethod.REBUILD])

@@ -136,6 +136,9 @@ def _choose_without_prompts(selection: Selection, request: RestoreRequest, dialo
         return _with_method(selection, method)
     if overview.alternatives and not options.allow_data_loss:
         if (start := rules.harmless_start(overview.alternatives, options)) is not None:
+            if not request.is_dry_run:
+                session = selection.session
+                session.warn(session.complete_commands(rules.explain_start_without_restore(overview.restore)))
             return _with_method(selection, start)
         dialog.show_methods(overview.alternatives)
         raise rules.another_method_error(overview.assessment, overview.restore, command=request.command)

@@ -131,6 +131,15 @@ def harmless_start(alternatives: Sequence[Candidate], options: PlanOptions) -> C
     return start if start.is_ready and start.keeps_data and not start.warnings else None
 
 
+def explain_start_without_restore(restore: Candidate) -> str:
+    """Tell a user who has stopped etcd for a rollback how to get one. `latest` will then have the unwanted data."""
+    return hint(
+        "no snapshot is restored, because the members still have their data. They are started with all their writes.",
+        "To roll back instead, find an earlier snapshot with `etcd-dr snapshot list`, and specify its ID:",
+        _with_data_loss(f"etcd-dr restore {restore.target or 'ID'}"),
+    )
+
+
 def raise_if_no_recovery_is_needed(
     assessment: Assessment, candidates: Sequence[Candidate], options: PlanOptions, *, command: str
 ) -> None:
