@@ -15,7 +15,8 @@ from etcd_dr.domain.operator.requests import RequestKind, RequestPhase, RequestS
 from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
-from etcd_dr.errors import IdentityMissing, NodeFault
+from etcd_dr.domain.snapshots.catalog import StoreCatalog
+from etcd_dr.errors import Failure, IdentityMissing, NodeFault
 from fakes.request_api import FakeRequestApi
 from scenarios.recovery_controller import ControllerDriver, spec_patches
 
@@ -358,6 +359,24 @@ def test_suggested_command_selects_an_option_that_still_needs_approval(
     assert driver.details.plan.method == "restore"
     driver.assert_phase(RequestPhase.AWAITING_APPROVAL)
     assert_not_started(recovery)
+
+
+@pytest.mark.suite("integration")
+def test_newer_data_blocks_the_request_until_the_suggested_patch_is_applied(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    unreadable = StoreCatalog("offsite", "", failure=Failure("store.denied", "access denied"))
+    monkeypatch.setattr(RecoveryHarness, "catalog", replace(recovery.catalog, stores=(unreadable,)))
+    create_request(api)
+    driver.reconcile()
+    driver.assert_phase(RequestPhase.BLOCKED, error_code="recovery.nothing_possible")
+    restore = next(option for option in driver.details.options if option.method == "restore")
+    assert "store offsite cannot be read" in restore.model_dump_json()
+
+    patch_spec(api, **spec_patches(restore.choose)[0])
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.AWAITING_APPROVAL)
 
 
 def test_suggested_command_keeps_the_requested_revision(recovery: RecoveryHarness, api: FakeRequestApi) -> None:

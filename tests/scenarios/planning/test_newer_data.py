@@ -63,6 +63,12 @@ def stored(**options: Any) -> Change:
     return in_catalog(snapshots=(CHOSEN, snapshot_at(hours_ago=1, revision=950, **options)))
 
 
+def unsigned_failure() -> Change:
+    damaged = snapshot_at(hours_ago=1, revision=950, state="damaged")
+    results = tuple(result.if_untrusted() or result for result in damaged.verifications)
+    return in_catalog(snapshots=(CHOSEN, damaged.with_records(verifications=results)))
+
+
 def upload(original: Snapshot, *, has_data: bool = True) -> Change:
     return in_catalog(uncommitted=(UncommittedEntry(original.summary.id, original.taken_at, 1, 100, has_data),))
 
@@ -89,6 +95,7 @@ def restore_of(situation: RecoverySituation, **options: Any) -> Candidate:
     [
         pytest.param(unsigned(NEWER), NEWER_ID, [f"restore {NEWER_ID} --trust-unsigned {NEWER_ID}"], id="unsigned"),
         pytest.param(stored(state="unverified"), NEWER_ID, [f"snapshot verify {NEWER_ID}"], id="unverified"),
+        pytest.param(unsigned_failure(), NEWER_ID, [f"snapshot verify {NEWER_ID}", "restore FILE"], id="unproven"),
         pytest.param(stored(cluster_id=None), NEWER_ID, [f"restore {NEWER_ID}"], id="no cluster ID"),
         pytest.param(
             in_catalog(hidden=(HiddenSnapshot(NEWER_ID, NEWER.taken_at, START_TIME),)),

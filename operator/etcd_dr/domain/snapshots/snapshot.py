@@ -300,6 +300,14 @@ class Snapshot:
         return bool(self.damage)
 
     @property
+    def is_damage_proven(self) -> bool:
+        """Whether the snapshot is damaged according to more than records that anyone could have written."""
+        return self.data is not DataPresence.PRESENT or any(
+            result.result is VerificationResult.FAILED and self.newest_verifications[level].is_trusted
+            for level, result in self.newest_results.items()
+        )
+
+    @property
     def has_damaged_bytes(self) -> bool:
         """Whether the data in the store is missing or has changed, in which case another store can repair it."""
         stored = self.newest_results.get(VerificationLevel.STORED)

@@ -22,7 +22,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
-from typing import Literal, Protocol, TypeVar
+from typing import ClassVar, Literal, Protocol, TypeVar
 
 from pydantic import AwareDatetime, ConfigDict, Field
 
@@ -181,7 +181,7 @@ class Verification(StoredRecord):
 
     def if_untrusted(self) -> Verification | None:
         """A failure counts, because a drill on a machine without the signing key can find real damage."""
-        return None if self.passed else self.replace(expects=None)
+        return None if self.passed else UntrustedVerification(**dict(self.replace(expects=None)))
 
     @property
     def describes_one_store(self) -> bool:
@@ -192,6 +192,12 @@ class Verification(StoredRecord):
     def matches(self, manifest: Manifest) -> bool:
         digests = ((self.plain_digest, manifest.plain_digest), (self.stored_digest, manifest.stored_digest))
         return all(digest is None or digest == expected for digest, expected in digests)
+
+
+class UntrustedVerification(Verification):
+    """A result that lacks a required signature. A failure raises an alarm, but is no proof of damage."""
+
+    is_trusted: ClassVar[bool] = False
 
 
 class DatedResult(Protocol):

@@ -295,7 +295,7 @@ class FolderReader:
         if signature.is_acceptable:
             return verification, not verification.passed or verification.matches(manifest)
         # A passed result is listed only with an untrusted snapshot, so that the user can review it.
-        return verification.replace(expects=None), False
+        return verification.if_untrusted() or verification.replace(expects=None), False
 
     def _read_pin(self, folder: SnapshotFolder, attestation: TrustedAttestation | None) -> Pin | None:
         if (stored := folder.find(PIN_NAME)) is None:

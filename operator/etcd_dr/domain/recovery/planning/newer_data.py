@@ -65,6 +65,7 @@ def find_unusable_data(situation: RecoverySituation, choice: SnapshotChoice, *, 
         *(backup for backup in situation.unusable_backups if backup.taken_at is None or backup.taken_at > point.at),
         *_unsigned_snapshots(point, situation.assessment.known_cluster_ids),
         *_skipped_snapshots(point, situation.assessment.known_cluster_ids, options),
+        *_snapshots_with_unproven_damage(point, situation.assessment.known_cluster_ids),
         *_deleted_snapshots(point),
         *_snapshots_without_manifest(point),
         *_recoveries_without_snapshot(point),
@@ -109,6 +110,13 @@ class _RestorePoint:
 
     def restore_command(self, arguments: str) -> ShellCommand:
         return ShellCommand(f"etcd-dr restore {arguments} {self.flags}".rstrip())
+
+    def restore_data_hint(self, snapshot_id: str) -> str:
+        return hint(
+            f"If you know that the snapshot is yours, copy snapshots/{snapshot_id}/{DATA_NAME} from the store to a "
+            "file, and run:",
+            self.restore_command("FILE"),
+        )
 
 
 def _name_newest(snapshot_ids: list[str]) -> str:
@@ -169,6 +177,23 @@ def _skipped_snapshots(
             return
 
 
+def _snapshots_with_unproven_damage(point: _RestorePoint, known_cluster_ids: tuple[int, ...]) -> Iterator[UnusableData]:
+    for snapshot in reversed(point.catalog.snapshots):
+        if not point.may_lack(snapshot) or not snapshot.is_damaged or snapshot.is_damage_proven:
+            continue
+        if not (is_foreign(snapshot, known_cluster_ids) or point.catalog.timeline.is_irrelevant(snapshot)):
+            yield UnusableData(
+                f"snapshot {snapshot.id} is damaged only according to a record without a trusted signature "
+                f"({snapshot.damage})",
+                hint(
+                    "A result with your signature replaces that record. To verify the snapshot again, run:",
+                    ShellCommand(f"etcd-dr snapshot verify {snapshot.id}"),
+                    point.restore_data_hint(snapshot.summary.id),
+                ),
+            )
+            return
+
+
 def _deleted_snapshots(point: _RestorePoint) -> Iterator[UnusableData]:
     hidden_ids = {snapshot.snapshot_id for snapshot in point.catalog.hidden}
     if hidden := sorted(filter(point.may_lack_id, hidden_ids)):
@@ -186,19 +211,11 @@ def _deleted_snapshots(point: _RestorePoint) -> Iterator[UnusableData]:
 def _snapshots_without_manifest(point: _RestorePoint) -> Iterator[UnusableData]:
     """A store shows only complete objects, so the data of an unfinished upload is either whole or absent."""
     catalog = point.catalog
-
-    def restore_data(snapshot_id: str) -> str:
-        return hint(
-            f"If you know that the snapshot is yours, copy snapshots/{snapshot_id}/{DATA_NAME} from the store to a "
-            "file, and run:",
-            point.restore_command("FILE"),
-        )
-
     unreadable = [entry for entry in catalog.unreadable_after(point.base) if point.may_lack_id(entry.name)]
     if unreadable:
         newest = unreadable[-1]
         remedies = {
-            ManifestInvalid.code: restore_data(newest.name),
+            ManifestInvalid.code: point.restore_data_hint(newest.name),
             ManifestVersionUnknown.code: "Use the version of etcd-dr that wrote the snapshot, or a later version.",
         }
         yield UnusableData(
@@ -211,7 +228,7 @@ def _snapshots_without_manifest(point: _RestorePoint) -> Iterator[UnusableData]:
     if uploaded := sorted(filter(point.may_lack_id, uploaded_ids - reported_ids)):
         yield UnusableData(
             f"{_name_newest(uploaded)} has data but no manifest. It is still being saved, or saving was interrupted",
-            hint("If it is still being saved, wait and run the command again.", restore_data(uploaded[-1])),
+            hint("If it is still being saved, wait and run the command again.", point.restore_data_hint(uploaded[-1])),
         )
 
 

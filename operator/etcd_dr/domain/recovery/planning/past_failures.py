@@ -137,7 +137,7 @@ def _failed_verification(at: datetime, detail: str) -> Verification:
 
 def _with_failure(snapshot: Snapshot, failures: Mapping[str, Verification]) -> Snapshot:
     failure = failures.get(snapshot.summary.id)
-    if failure is None or snapshot.is_damaged:
+    if failure is None or snapshot.is_damage_proven:
         return snapshot
     return snapshot.with_records(verifications=(*snapshot.verifications, failure))
 
