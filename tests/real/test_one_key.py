@@ -3,6 +3,7 @@
 import base64
 import shlex
 import shutil
+import time
 
 import pytest
 import yaml
@@ -163,6 +164,18 @@ def test_operator_that_has_lost_its_key_reports_it_with_a_command_that_fixes_it(
     assert signed.restore() == "unsigned"
 
 
+def test_data_at_risk_is_measured_from_the_last_signed_snapshot(signed):
+    signed.save("older")
+    last_signed = signed.save("signed")
+    signed.operator_key.unlink()
+    signed.save("unsigned")
+    signed.save("unsigned again")
+
+    objectives = signed.operator("status", "objectives", "-o", "json", status=None).document
+
+    assert objectives["rpo"]["snapshot_id"] == last_signed
+
+
 def test_restore_stops_and_offers_the_snapshot_of_an_operator_that_has_lost_its_key(signed):
     signed.save("signed")
     signed.operator_key.unlink()
@@ -172,6 +185,22 @@ def test_restore_stops_and_offers_the_snapshot_of_an_operator_that_has_lost_its_
     signed.run(*newer, "--yes")
 
     assert signed.read() == "unsigned"
+
+
+def test_unsigned_failure_stops_the_restore_until_the_snapshot_is_verified_again(signed):
+    signed.save("older")
+    newer = signed.save("newer")
+    [data] = signed.directory.glob(f"**/snapshots/{newer}/data")
+    original = data.read_bytes()
+    data.write_bytes(original[::-1])
+    signed.run("snapshot", "verify", newer, "--level", "stored", status=None)
+    data.write_bytes(original)
+    time.sleep(1)  # Within one second, a failure takes precedence.
+
+    signed.refused_restore()
+    signed.run("snapshot", "verify", newer, "--identity", signed.key)
+
+    assert signed.restore() == "newer"
 
 
 def test_rollback_without_the_signing_key_is_not_undone_by_the_next_restore(unsigned):

@@ -71,6 +71,7 @@ UNVERIFIED_READERS = {
     "workflows/journal/store.py": "StoreJournal rejects the records, and UnverifiedJournal shows or compares them",
     "workflows/keys/undo_read.py": "UndoRun has the signature, which `UndoCatalog.select` checks",
     "workflows/recovery/steps/source_data.py": "compares the manifest with the plan and the trusted catalog",
+    "workflows/snapshots/catalog.py": "dates the last signed snapshot, only if no signer is trusted",
     "workflows/snapshots/claim.py": "an untrusted marker can reject a snapshot",
     "workflows/snapshots/commit.py": "compares a manifest with a trusted one",
     "workflows/snapshots/folders.py": "Snapshot has the signature, by which the catalog separates the snapshots",

@@ -97,7 +97,7 @@ class SignatureCheck:
 
     `signer` is the name of a trusted signer, or the fingerprint of an untrusted key. `key` is the public key.
     `is_attested` is true if the signature was added after the record was written. If signatures are not checked,
-    `signing` is set for a store's newest snapshot.
+    `signing` is set for a store's newest snapshot, and for every snapshot after the last signed one.
     """
 
     status: SignatureStatus

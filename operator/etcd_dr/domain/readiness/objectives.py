@@ -13,7 +13,7 @@ on the machine that ran the drill. It excludes human response time and steps per
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 from functools import partial
@@ -23,6 +23,7 @@ from etcd_dr.domain.changes.recording import ChangeLogStatus
 from etcd_dr.domain.clock_skew import CHECK_CLOCKS_HINT, describe_future_time, time_since
 from etcd_dr.domain.readiness.rpo_history import RpoEvidence, RpoHistory, compute_rpo_history, snapshot_timing
 from etcd_dr.domain.retention.policy import RetentionPolicy
+from etcd_dr.domain.signatures import START_SIGNING_HINT, UncheckedSigning
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.data_age import explain_unknown_time
 from etcd_dr.domain.snapshots.evaluation import EXTERNAL_TOOL_HINT, LAGGING_MEMBER_HINT, evaluate_access
@@ -144,6 +145,8 @@ def evaluate_rpo(
     """
     schedule = outlook or ScheduleForecast()
     newest = catalog.newest_verified
+    if newest is not None and newest.signature.signing is UncheckedSigning.STOPPED:
+        return _evaluate_signed_rpo(catalog, objective, now=now)
     duration = _typical_snapshot_duration(catalog)
     max_scheduled_loss = schedule.longest_gap + duration if schedule.longest_gap is not None else None
     if changes is not None and changes.settings.is_enabled:
@@ -199,6 +202,14 @@ def evaluate_rpo(
         next_step = LAGGING_MEMBER_HINT
     breaks_at = until + objective if objective is not None else None
     return build_status(status, reason, next_step, age=age, projected=projected, breaks_at=breaks_at)
+
+
+def _evaluate_signed_rpo(catalog: Catalog, objective: timedelta | None, *, now: datetime) -> RpoStatus:
+    """Evaluate only the signed snapshots. Without a signing key, neither the schedule nor the change log adds any data."""
+    signed = (snapshot for snapshot in catalog.snapshots if snapshot.signature.signing is not UncheckedSigning.STOPPED)
+    rpo = evaluate_rpo(replace(catalog, snapshots=tuple(signed)), objective, now=now)
+    reason = f"{rpo.reason}. The newer backups are unsigned, so they do not count"
+    return replace(rpo, reason=reason, next_step=rpo.next_step and START_SIGNING_HINT)
 
 
 def _find_later_log_end(changes: ChangeLogStatus, newest: Snapshot) -> datetime | None:

@@ -6,7 +6,7 @@ import numpy or the code that takes snapshots.
 If trusted signers are configured, all manifests are checked together, because signed manifests reference earlier
 manifests. Anyone with write access could forge an unsigned record. Untrusted snapshots are therefore listed separately,
 and an untrusted verification result cannot mark a trusted snapshot as verified. A result that reports a failure is
-always accepted.
+accepted, but it is no proof of damage.
 
 A snapshot is reported as vanished if its manifest is missing or was replaced, and there is no signed removal record.
 Signed manifests, `newest.json` and earlier listings determine which snapshots should exist. This check ignores
@@ -16,6 +16,7 @@ have been committed during the listing.
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -28,6 +29,7 @@ from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.signatures import SignatureStatus, UncheckedSigning
 from etcd_dr.domain.snapshots.catalog import (
     Catalog,
+    NewestSnapshots,
     RecoveredSnapshot,
     RemovedSnapshot,
     StoreCatalog,
@@ -293,7 +295,20 @@ def _without_signers(
     manifest = next((entry.manifest for entry in entries if entry.snapshot and entry.snapshot.id == newest.id), None)
     is_signed = manifest is None or manifest.has_signature or _has_attestation(archive, newest.id)
     signing = UncheckedSigning.CONTINUES if is_signed else UncheckedSigning.STOPPED
-    return (*snapshots[:-1], replace(newest, signature=replace(newest.signature, signing=signing)))
+    start = len(snapshots) - 1 if is_signed else _count_until_last_signed(archive, snapshots[:-1])
+    marked = (replace(entry, signature=replace(entry.signature, signing=signing)) for entry in snapshots[start:])
+    return (*snapshots[:start], *marked)
+
+
+def _count_until_last_signed(archive: Archive, snapshots: tuple[Snapshot, ...]) -> int:
+    """Without a signer, `newest.json` cannot be verified. A forged one can only change the data at risk that is shown."""
+    try:
+        signed_ids = {entry.id for entry in archive.read(NewestSnapshots, archive.layout.newest).unverified.snapshots}
+    except (StoreError, ManifestInvalid):
+        return len(snapshots)
+    ids = [snapshot.summary.id for snapshot in snapshots]
+    last_id = max(signed_ids, default="")
+    return ids.index(last_id) + 1 if last_id in ids else bisect(ids, last_id)
 
 
 def _has_attestation(archive: Archive, snapshot_id: SnapshotId) -> bool:
