@@ -240,11 +240,12 @@ def _spans_between_snapshots(
     points: Sequence[SnapshotTiming], objective: timedelta, *, started_at: datetime, until: datetime
 ) -> Iterator[_CoverageSpan]:
     start = started_at
-    # If the first snapshot has data of unknown age, the RPO is not known to have been met at any time.
-    current_at = min([started_at, *(point.current_at or point.taken_at - objective for point in points[:1])])
+    current_at = min([started_at, *(point.current_at or point.taken_at for point in points[:1])])
     for point in points:
         yield _CoverageSpan(start, point.finished_at, current_at, point.taken_at)
         start = point.finished_at
+        if point is points[0] and point.current_at is None:  # The RPO is not known to be met from here on.
+            current_at = min(current_at, point.taken_at - objective)
         current_at = max(current_at, point.current_at or current_at)
     yield _CoverageSpan(start, until, current_at)
 

@@ -272,3 +272,12 @@ def test_unrecorded_deletions_never_increase_the_missed_or_met_time(
     assert_does_not_overstate(reported, actual)
     # A deletion can make the worst loss appear larger, but never turns it into a breach of the objective.
     assert reported.worst <= max(actual.worst, 3 * HOUR)
+
+
+def test_taking_a_first_snapshot_of_unknown_age_is_no_breach() -> None:
+    evidence = RpoEvidence([SnapshotTiming.of(at(0), at(0.1), lag=None)], monitored_since=at(0))
+
+    history = compute_rpo_history(evidence, objective=2 * HOUR, target_share=0.9, since=at(-1), until=at(1), now=at(1))
+
+    assert (history.missed, history.unknown) == (0 * HOUR, 0.9 * HOUR)
+    assert history.worst < HOUR
