@@ -1,9 +1,9 @@
 """Finds out which data each stopped member's files yield, if a recovery may have to rely on them. Nothing is changed.
 
-1. Combine each member's database with its WAL in a scratch directory (`workflows/wal_replay`). If the results show
-   that quorum is lost, repeat that for the member whose last entries an election would commit.
+1. Combine each member's database with its WAL in a scratch directory (`workflows/wal_replay`).
 2. Sample the results, to tell whether they share a history with each other and with the store.
-3. Compare the results record by record (`compare_members.py`).
+3. If quorum is lost, repeat both steps for the member whose last entries an election would commit.
+4. Compare the results record by record (`compare_members.py`).
 
 The copies are deleted afterward. The recovery reads the files of the chosen member again.
 """
@@ -93,25 +93,35 @@ class MemberReplayer:
                 replays[member.node], path = self._try_to_build(member, inputs, assessment, stack)
                 if path is not None:
                     copies[member.node] = path
-            result = ReplayedMembers(replays, {}, DataComparison())
+            result = self._sample(replays, inputs, copies, stack)
 
             if (electable := find_electable_log(assess(result.apply(inputs)))) is not None:
                 winner, last_entry = electable
                 member = next((m for m in assessment.members_to_replay if m.node == winner.node), winner)
                 replay, path = self._try_to_build(member, inputs, assessment, stack, committed=[last_entry])
                 if path is not None and replay.value and replay.value.applied_index > (winner.applied_index or 0):
-                    result = replace(result, replays=replays | {member.node: replay})
                     copies[member.node] = path
-
-            assessment = assess(result.apply(inputs))
-            readers = self._open_readers(result.apply(inputs), assessment, copies, stack)
-            result = replace(result, samples=read_samples(readers, result.apply(inputs), assessment))
+                    result = self._sample(replays | {member.node: replay}, inputs, copies, stack)
 
             inputs = result.apply(inputs)
             assessment = assess(inputs)
             if members := _members_to_compare(assessment) or _copied_members_to_start(assessment, copies):
                 result = replace(result, comparison=self.comparer.compare(inputs, members, copies=copies))
             return result
+
+    def _sample(
+        self,
+        replays: Mapping[str, ProbeResult[WalReplay]],
+        inputs: AssessmentInput,
+        copies: dict[str, Path],
+        stack: ExitStack,
+    ) -> ReplayedMembers:
+        """Sample the results. A damaged record in an earlier sample can make a member seem to have another history."""
+        result = ReplayedMembers(replays, {}, DataComparison())
+        inputs = result.apply(inputs)
+        assessment = assess(inputs)
+        readers = self._open_readers(inputs, assessment, copies, stack)
+        return replace(result, samples=read_samples(readers, inputs, assessment))
 
     def _open_readers(
         self, inputs: AssessmentInput, assessment: Assessment, copies: dict[str, Path], stack: ExitStack
