@@ -863,10 +863,10 @@ spec:
         -
           alert: EtcdDRSnapshotStale
           annotations:
-            description: The snapshot was taken {{ $value | humanizeDuration }} ago, and a restore
-              from it would lose all later writes. For the cause and the next step, run `kubectl
-              -n kube-system exec deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster
-              }}`.
+            description: Its data was last known to be current {{ $value | humanizeDuration
+              }} ago, and a restore from it would lose all later writes. For the cause and the
+              next step, run `kubectl -n kube-system exec deployment/etcd-dr -- etcd-dr status
+              --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/snapshots
             summary: Newest verified snapshot of etcd cluster {{ $labels.cluster }} is too old.
           expr: time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds)
@@ -880,10 +880,10 @@ spec:
         -
           alert: EtcdDRSnapshotStaleCritical
           annotations:
-            description: The snapshot was taken {{ $value | humanizeDuration }} ago, and a restore
-              from it would lose all later writes. For the cause and the next step, run `kubectl
-              -n kube-system exec deployment/etcd-dr -- etcd-dr status --cluster {{ $labels.cluster
-              }}`.
+            description: Its data was last known to be current {{ $value | humanizeDuration
+              }} ago, and a restore from it would lose all later writes. For the cause and the
+              next step, run `kubectl -n kube-system exec deployment/etcd-dr -- etcd-dr status
+              --cluster {{ $labels.cluster }}`.
             runbook_command: etcd-dr docs runbooks/snapshots
             summary: Newest verified snapshot of etcd cluster {{ $labels.cluster }} is critically
               old.
