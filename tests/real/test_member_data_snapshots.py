@@ -453,6 +453,32 @@ def test_import_of_a_prefix_applies_the_wal_and_names_a_hidden_backup(cli: Comma
     assert ".wal" not in result.out
 
 
+@pytest.mark.parametrize("has_database", [True, False])
+def test_import_of_a_prefix_applies_a_separate_wal(cli: CommandLine, member: Member, has_database: bool) -> None:
+    member.revert_database()
+    copy = Path(shutil.copytree(member.directory, Path(cli.store, "old/cp1/data")))
+    (copy / "member/wal").rename(copy.with_name("log"))
+    if not has_database:
+        (copy / "member/snap/db").unlink()
+
+    result = cli("snapshot", "import", "--object", "old/", "--store", cli.store, "--no-encryption", "-o", "json")
+
+    [imported] = result.document["imported"]
+    assert imported["snapshot"]["revision"] == KEYS + 1
+    assert result.status == 0, result.out
+
+
+def test_loss_is_unknown_if_nothing_confirms_that_the_wal_is_the_last_one(cli: CommandLine, member: Member) -> None:
+    member.zero_database()
+
+    unconfirmed = download(cli, member.directory)
+    cli.environment["ETCD_WAL_DIR"] = str(member.wal.parent)
+    confirmed = download(cli, member.directory, "--overwrite")
+
+    assert "ETCD_WAL_DIR" in unconfirmed.document["warnings"][-1]
+    assert "ETCD_WAL_DIR" not in confirmed.out
+
+
 def test_wal_that_ends_before_the_database_is_reported(cli: CommandLine, member: Member) -> None:
     """etcd has moved to a --wal-dir that is not in the copy."""
     raw = member.wal.read_bytes()

@@ -118,6 +118,43 @@ def test_older_unusable_files_stop_nothing(cli: CommandLine, container: str) -> 
     assert not result.document.get("selection_warnings")
 
 
+@pytest.mark.parametrize(
+    ("name", "start"),
+    [
+        ("postgres-2026-08-21.dump", b"PGDMP\x01\x0e\0"),
+        ("etcd-runbook.pdf", b"%PDF-1.7\n"),
+        ("etcd-server_3.5.16_amd64.deb", b"!<arch>\ndebian-binary   "),
+        (".backup.sh.swp", b"b0VIM 9.0\0"),
+        ("etcd-backup.out", b"\x1b[32mok\x1b[0m\n" * 100),
+    ],
+    ids=["pg_dump", "PDF", "package", "Vim", "colored log"],
+)
+def test_newer_file_of_another_program_stops_nothing(cli: CommandLine, container: str, name: str, start: bytes) -> None:
+    download(cli, pack(cli, container, {"etcd.db": NEW, name: start + bytes(range(256)) * 100}))
+
+    assert downloaded(cli) == NEW
+
+
+def test_undated_copy_of_the_newest_backup_does_not_revive_an_old_failure(cli: CommandLine) -> None:
+    files = {"etcd-2025-01-01.db.part": OLD[:9000], "etcd-2026-08-19.db": NEW, "latest.db": NEW}
+
+    result = download(cli, write_backups(cli, files, interval=timedelta(seconds=1)))
+
+    assert downloaded(cli) == NEW
+    assert ".part" not in result.err
+
+
+def test_older_files_of_a_job_without_times_are_not_searched_for_one(
+    cli: CommandLine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    searched = set[str]()
+    monkeypatch.setattr(survey, "newest_time_in", lambda path, **_: searched.add(path.name))
+
+    download(cli, write_backups(cli, {"etcd-2026-08-19.db": OLD, "etcd-2026-08-20.db": NEW}))
+
+    assert searched == {"etcd-2026-08-20.db"}
+
+
 def test_copy_time_does_not_show_that_an_encrypted_backup_is_older(cli: CommandLine) -> None:
     files = {"etcd-2026-08-19.db.gpg": GPG, "before-upgrade.db": OLD}
 
@@ -258,11 +295,12 @@ def test_compressed_archive_is_decoded_once(cli: CommandLine, monkeypatch: pytes
     assert opened.count(source) == 3, "to identify it, to decode it, and for the name in its header"
 
 
+@pytest.mark.parametrize("budget", ["_FULL_READ_BYTES", "_FULL_READ_FILES"])
 def test_large_job_is_compared_by_the_headers_of_its_older_files(
-    cli: CommandLine, monkeypatch: pytest.MonkeyPatch
+    cli: CommandLine, monkeypatch: pytest.MonkeyPatch, budget: str
 ) -> None:
     """The counter of the oldest file contradicts its name, so that file is read."""
-    monkeypatch.setattr(survey, "_FULL_READ_BYTES", 0)
+    monkeypatch.setattr(survey, budget, 0)
     keys_by_day = {16: 60, 17: 10, 18: 20, 19: 30}
     files = {
         f"etcd-2026-08-{day}.db.gz": gzip.compress(snapshot_bytes(keys, transaction=keys))

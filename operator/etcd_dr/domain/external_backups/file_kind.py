@@ -147,7 +147,7 @@ def detect_file_kind(*, head: bytes, tail: bytes, size_bytes: int) -> FileKind:
     return (
         # Check magic numbers first, because a compressed file can contain a literal database page header. A database
         # starts with eight zero bytes (the ID of page 0), so it is not mistaken for another format.
-        next((kind for pattern, kind in _MAGIC_PATTERNS if re.match(pattern, head, re.DOTALL)), None)
+        _detect_magic(head)
         or _detect_database(head, size_bytes)
         or _detect_database_after_text(head)
         or (_COPIED_AS_TEXT if _is_reencoded(head) else None)
@@ -347,6 +347,11 @@ _MAGIC_PATTERNS = (
     (rb"(?:\x88.|\x89..|\xc2..?)\x04[\x00\x01]", _unusable("an OpenPGP signature")),
     # AppleDouble (._NAME), .DS_Store and Thumbs.db
     (rb"\0\x05\x16\x07|\0\0\0\x01Bud1|\xd0\xcf\x11\xe0", _unusable("a metadata file of macOS or Windows")),
+    (rb"%PDF-|\x89PNG\r\n|\xff\xd8\xff[\xdb\xe0-\xef]|GIF8[79]a", _unusable("a document or an image")),
+    (rb"!<arch>\ndebian-binary|\xed\xab\xee\xdb", _unusable("a software package")),
+    (rb"PGDMP|REDIS\d{4}", _unusable("a backup of PostgreSQL or Redis")),
+    (rb"b0VIM ", _unusable("a swap file of Vim")),
+    (rb"LPKSHHRH", _unusable("a systemd journal")),
     # Every WAL starts with an 8-byte frame header, followed by a CRC record (wal/encoder.go).
     (
         rb".\x00\x00\x00\x00\x00\x00[\x00\x80-\x87]\x08\x04\x10",
@@ -364,6 +369,13 @@ _MAGIC_PATTERNS = (
         ),
     ),
 )
+_ANY_MAGIC = re.compile(b"|".join(b"(%b)" % pattern for pattern, _ in _MAGIC_PATTERNS), re.DOTALL)
+
+
+def _detect_magic(head: bytes) -> FileKind | None:
+    if _ANY_MAGIC.match(head) is None:
+        return None
+    return next(kind for pattern, kind in _MAGIC_PATTERNS if re.match(pattern, head, re.DOTALL))
 
 
 def _detect_zlib(head: bytes) -> FileKind | None:
@@ -424,7 +436,7 @@ def _detect_text(head: bytes) -> FileKind | None:
         if error.start < len(sample) - 4:  # The last character may be truncated.
             return None
         text = sample[: error.start].decode("utf-8")
-    if any(ord(character) < 32 and character not in "\t\n\r\f" for character in text):
+    if any(ord(character) < 32 and character not in "\t\n\r\f\b\x1b" for character in text):  # A log can have colors.
         return None
     stripped = text.lstrip("\ufeff \t\r\n")
     kind = next(kind for pattern, kind in _TEXT_PATTERNS if re.match(pattern, stripped))

@@ -33,9 +33,13 @@ class MemberEntries:
     wals: dict[str, Sequence[ListedBackupFile]] = field(default_factory=dict)
 
     @property
-    def modified_at(self) -> datetime:
+    def files(self) -> list[ListedBackupFile]:
         wal_files = (file for files in self.wals.values() for file in files)
-        return max(file.modified_at for file in (self.database, *self.raft_snapshots, *wal_files) if file is not None)
+        return [file for file in (self.database, *self.raft_snapshots, *wal_files) if file is not None]
+
+    @property
+    def modified_at(self) -> datetime:
+        return max(file.modified_at for file in self.files)
 
 
 def split_members(files: Iterable[ListedBackupFile]) -> tuple[list[MemberEntries], list[ListedBackupFile]]:

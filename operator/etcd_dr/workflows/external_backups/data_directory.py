@@ -10,13 +10,15 @@ import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
+from datetime import datetime
+from pathlib import Path
 from typing import Protocol
 
 from etcd_dr import boltdb
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.external_backups.file_kind import FileFormat, FileKind
-from etcd_dr.domain.text import format_count
-from etcd_dr.domain.wal_replay.result import WalReplay
+from etcd_dr.domain.text import format_count, format_timestamp
+from etcd_dr.domain.wal_replay.result import BaseState, WalReplay
 from etcd_dr.errors import FileUnreadable, SnapshotDamaged, ToolFailed
 from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
 from etcd_dr.ports.context import Context
@@ -72,7 +74,22 @@ def open_backup(
             plain = replace(
                 plain, path=newest.path, size_bytes=size_bytes, kind=_DATABASE, changed_at=member.changed_at
             )
-        yield OpenBackup(plain, newest.replay, newest.is_rebuilt)
+        replay = newest.replay
+        if member.may_have_leftover_wal and replay.base in (BaseState.EMPTY, BaseState.SNAPSHOT):
+            replay = _doubt_wal(replay, database, member.changed_at)
+        yield OpenBackup(plain, replay, newest.is_rebuilt)
+
+
+def _doubt_wal(replay: WalReplay, database: Path | None, written_at: datetime) -> WalReplay:
+    """Only a database shows how far the member got. If it is readable, the replay has compared it with the WAL."""
+    if replay.wal.problem or (database is not None and boltdb.peek_file(database) is not None):
+        return replay
+    doubt = hint(
+        "the loss is unknown if etcd ran with --wal-dir, because member/wal can then be a leftover (last modified "
+        f"{format_timestamp(written_at)})",
+        "Set ETCD_WAL_DIR to the WAL directory that etcd used last.",
+    )
+    return replace(replay, doubts=(*replay.doubts, doubt))
 
 
 @contextmanager

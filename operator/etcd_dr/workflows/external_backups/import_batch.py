@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import posixpath
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -21,6 +20,7 @@ from etcd_dr.workflows.external_backups.import_file import (
     ImportRequest,
     foreign_objects,
     import_file,
+    import_member,
     import_object,
 )
 from etcd_dr.workflows.external_backups.locations import find_hidden_keys, hidden_key_error
@@ -64,9 +64,11 @@ def import_batch(
         objects = (
             foreign_objects(archive.store, key, layout=archive.layout, on_omitted=omitted.append) if is_prefix else ()
         )
-        files = _without_member_logs(
-            [ListedBackupFile(entry.key, entry.size_bytes, entry.modified_at) for entry in objects]
+        members, files = split_members(
+            ListedBackupFile(entry.key, entry.size_bytes, entry.modified_at) for entry in objects
         )
+        # The key of a database also selects a `wal` that is outside the prefix.
+        files += (member.database for member in members if member.database is not None and not member.wals)
         hidden = (name for name in find_hidden_keys(omitted, files) if match_name(name) is NameMatch.DATABASE_NAME)
         rejected += ((name, hidden_key_error(archive.store.url(name))) for name in hidden)
         requests = _requests_by_file(request, files)
@@ -82,16 +84,13 @@ def import_batch(
                 if object_key == key:
                     raise
                 rejected.append((object_key, error))
+        for member in (member for member in members if member.wals):
+            try:
+                outcome = import_member(member, request, read_catalog(archive), dependencies=dependencies)
+                imported.append((member.name, outcome))
+            except (*NOT_A_SNAPSHOT, FileUnreadable) as error:
+                rejected.append((member.name, error))
     return ImportBatchOutcome(imported, rejected)
-
-
-def _without_member_logs(files: Sequence[ListedBackupFile]) -> list[ListedBackupFile]:
-    """The import of `snap/db` includes the member's `wal`. A WAL in any other directory is rejected by name."""
-    logs = set[ListedBackupFile]()
-    for member in split_members(files)[0]:
-        if member.database is not None:
-            logs.update(member.raft_snapshots, member.wals.get(posixpath.join(member.name, "wal"), ()))
-    return [file for file in files if file not in logs]
 
 
 def _stat_files(files: Iterable[Path]) -> Iterator[ListedBackupFile]:

@@ -15,6 +15,7 @@
 from __future__ import annotations
 
 import hashlib
+import posixpath
 import re
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
@@ -36,6 +37,7 @@ from etcd_dr.domain.external_backups.imported_time import (
     check_taken_at,
     determine_imported_time,
 )
+from etcd_dr.domain.external_backups.member_entries import MemberEntries
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.snapshots.catalog import Catalog
@@ -56,7 +58,7 @@ from etcd_dr.ports.object_store import ObjectStore, OnOmitted, StoreEntry
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.external_backups.data_directory import BackupDependencies, OpenBackup, open_backup
 from etcd_dr.workflows.external_backups.keys import describe_unused_keys
-from etcd_dr.workflows.external_backups.locations import BackupPlace, locate_key
+from etcd_dr.workflows.external_backups.locations import BackupPlace, locate_key, locate_member
 from etcd_dr.workflows.external_backups.resolve import ResolvedBackup, resolve_backup
 from etcd_dr.workflows.external_backups.survey import SearchOptions
 from etcd_dr.workflows.external_backups.unwrap import (
@@ -192,6 +194,26 @@ def import_object(
             dependencies=dependencies,
         )
     return replace(outcome, warnings=(*resolved.messages, *outcome.warnings))
+
+
+def import_member(
+    member: MemberEntries, request: ImportRequest, catalog: Catalog, *, dependencies: BackupImportDependencies
+) -> ImportOutcome:
+    """Import a data directory in the store's bucket, together with its WAL directories."""
+    check_taken_at(request.taken_at, now=dependencies.context.clock.now())
+    place = locate_member(dependencies.archive.store, member, dependencies)
+    prefix = posixpath.commonpath([member.name, *member.wals])
+    with _open(place, request, catalog, dependencies) as (backup, resolved):
+        outcome = _import(
+            backup,
+            request,
+            catalog,
+            name=posixpath.basename(member.name) or "member",
+            arguments=f"--object {shlex.quote(f'{prefix}/')}",
+            changed_at=backup.plain.changed_at,
+            dependencies=dependencies,
+        )
+    return replace(outcome, warnings=(*resolved.warnings, *outcome.warnings))
 
 
 @contextmanager

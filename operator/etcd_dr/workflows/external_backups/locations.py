@@ -17,6 +17,7 @@ from pathlib import Path, PurePosixPath
 
 from etcd_dr.domain.external_backups.delta_files import is_snapshot_name, is_tool_name, store_of
 from etcd_dr.domain.external_backups.file_kind import HEAD_BYTES, BackupContent
+from etcd_dr.domain.external_backups.member_entries import MemberEntries
 from etcd_dr.domain.external_backups.scan_plan import ListedBackupFile
 from etcd_dr.errors import FileUnreadable, ObjectMissing, StoreError, StoreUnreachable
 from etcd_dr.hints import ShellCommand, hint
@@ -90,6 +91,13 @@ def locate_key(store: ReadableStore, key: str, cleanup: ExitStack, dependencies:
         return place
     folder = store_of(key)
     return replace(place, tool_file=(BackupBucket(store, folder, dependencies), key.removeprefix(folder).lstrip("/")))
+
+
+def locate_member(store: ReadableStore, member: MemberEntries, dependencies: UnwrapDependencies) -> BackupPlace:
+    """Select a member from a listing whose names are complete keys."""
+    bucket = BackupBucket(store, "", dependencies)
+    bucket.listing = Listing(member.files)
+    return BackupPlace(store.url(member.name), bucket)
 
 
 def _locate_key(store: ReadableStore, key: str, cleanup: ExitStack, dependencies: UnwrapDependencies) -> BackupPlace:

@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
-from posixpath import basename
+from posixpath import basename, join
 
 from etcd_dr.domain.external_backups.member_entries import MemberEntries
 from etcd_dr.domain.external_backups.scan_plan import ListedBackupFile
@@ -62,16 +62,20 @@ def open_member(
 
         wal_log = wal.log if wal is not None else MemberLog((), lambda _: ())
         raft_snapshots = [basename(file.name) for file in entries.raft_snapshots]
+        is_wal_specified = any(directory.is_specified for directory in directories)
+        may_have_leftover_wal = list(entries.wals) == [join(entries.name, "wal")] and not is_wal_specified
+        is_dated_by_wal = wal is specified or may_have_leftover_wal
         local = None
         if isinstance(location, BackupDirectory):
             local = LocalMember.record(database, Path(wal.name) if wal is not None else None)
         member = MemberData(
             log=replace(wal_log, file_names=[*raft_snapshots, *wal_log.file_names]),
             has_database=database is not None,
-            changed_at=wal.modified_at if wal is not None and wal is specified else entries.modified_at,
+            changed_at=wal.modified_at if wal is not None and is_dated_by_wal else entries.modified_at,
             wal_name=wal.name if wal is not None and wal is not specified else "",
             local=local,
             warnings=tuple(warnings),
+            may_have_leftover_wal=may_have_leftover_wal,
         )
         directory = location.name if entries.name in ("", "member") else name
         facts = source.wrapping.name or choose_name_facts(parse_source_name(directory), parse_source_name(source.name))

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import posixpath
 import shlex
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
@@ -291,7 +291,7 @@ class _Resolver:
             self._raise_if_ambiguous(survey.intact, chosen)
             choice = f"using {name}, which is the newest intact backup"
             others = [file for file in failed if file.candidate is not chosen.candidate]
-            skipped = [file for file in others if file.may_be_newer_than(chosen)]
+            skipped = [file for file in others if survey.may_be_newer(file)]
             # Only the modification time shows that these are older, and the chosen file may be a recent copy.
             undated = (file for file in others if file.candidate.named_at is None and file.revision is None)
             warnings += _describe_skipped([file for file in undated if not file.may_be_newer_than(chosen)])
@@ -300,7 +300,7 @@ class _Resolver:
         if survey.compared_by_header:
             count = format_count(survey.compared_by_header, "older file")
             choice += f" ({count} of the same job compared by name, date and transaction counter only)"
-        if unknown := list(_unknown_files(survey.unusable, failed, chosen)):
+        if unknown := list(_unknown_files(survey, failed)):
             warnings.append(f"skipped files with unknown content that are not named like backups: {_join(unknown)}")
         argument = self.place.to_argument(source.name)
         return ResolvedBackup(source, argument, choice, tuple(warnings), tuple(skipped))
@@ -346,12 +346,10 @@ def _contains_wal(source: BackupSource) -> bool:
     return not wal_name or is_inside or isinstance(source.location, BackupArchive)
 
 
-def _unknown_files(
-    unusable: Iterable[UnusableFile], failed: Sequence[UnusableFile], chosen: ExaminedBackup | None
-) -> Iterator[str]:
+def _unknown_files(survey: Survey, failed: Sequence[UnusableFile]) -> Iterator[str]:
     reported = {file.name for file in failed}
-    for file in unusable:
-        if file.is_content_unknown and file.name not in reported and (chosen is None or file.may_be_newer_than(chosen)):
+    for file in survey.unusable:
+        if file.is_content_unknown and file.name not in reported and survey.may_be_newer(file):
             yield file.name
 
 

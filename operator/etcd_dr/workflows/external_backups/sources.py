@@ -43,10 +43,11 @@ class Wrapping:
 
 @dataclass(frozen=True, slots=True)
 class MemberData:
-    """The other files of a member. `changed_at` is the modification time of its newest file.
+    """The other files of a member. `changed_at` is the modification time that dates the data in its WAL.
 
     `wal_name` is the path or URL of its WAL, if that is in the same location. `local` is set if the member is in a directory on
-    this machine. `warnings` names any other WAL that may matter.
+    this machine. `warnings` names any other WAL that may matter. `may_have_leftover_wal` is set if the only known WAL is
+    `member/wal`, which etcd leaves behind after a move to --wal-dir.
     """
 
     log: MemberLog
@@ -55,6 +56,7 @@ class MemberData:
     wal_name: str = ""
     local: LocalMember | None = None
     warnings: tuple[str, ...] = ()
+    may_have_leftover_wal: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,7 +3,8 @@
 - Every file is identified by its content. The revision of every database is read, and a database is verified unless an
   intact one supersedes it.
 - There is one exception, because a job can leave terabytes in a bucket. After `_FULL_READ_BYTES` were downloaded or
-  decoded, an older file of a job is compared by the counters in its first page. These files are counted.
+  decoded, or `_FULL_READ_FILES` were opened, an older file of a job is compared by the counters in its first page.
+  These files are counted.
 - An archive is decoded once, however many entries it has.
 """
 
@@ -40,6 +41,7 @@ from etcd_dr.workflows.external_backups.unwrap import MAX_PLAIN_BYTES, UnwrapDep
 from etcd_dr.workflows.snapshots.data_time import newest_time_in
 
 _FULL_READ_BYTES = 256 << 20
+_FULL_READ_FILES = 1000
 _OTHER_BACKUP = "Check the source for another backup."
 _NO_DATABASE = FileKind(FileFormat.OTHER, "an archive without an etcd database", _OTHER_BACKUP)
 _NOT_ETCD = FileKind(FileFormat.OTHER, "a bbolt database without keys, as `etcdctl backup` writes it", _OTHER_BACKUP)
@@ -91,9 +93,21 @@ class Survey:
     _kept: ExitStack = field(default_factory=ExitStack)
     _series: dict[tuple[str, ...], _Series] = field(default_factory=dict)
     _read_bytes: int = 0
+    _read_files: int = 0
 
     def close(self) -> None:
         self._kept.close()
+
+    def may_be_newer(self, file: UnusableFile) -> bool:
+        """The best backup can be an undated copy such as `latest.db`, so the dated backups before it count as well."""
+        if (best := self.best) is None:
+            return True
+        if not file.may_be_newer_than(best):
+            return False
+        if file.revision is not None or file.candidate.named_at is None:
+            return True
+        dated = (series.newest for series in self._series.values() if series.newest.candidate.named_at is not None)
+        return not any(file.candidate.precedes(backup) for backup in dated if best.supersedes(backup))
 
     def search(
         self, location: BackupLocation, contents: LocationContents, *, name: str, is_only: bool
@@ -123,7 +137,8 @@ class Survey:
         return first
 
     def _is_outdated(self, possible: PossibleBackup) -> bool:
-        if self._read_bytes <= _FULL_READ_BYTES or possible.header is None:
+        is_within_budget = self._read_bytes <= _FULL_READ_BYTES and self._read_files < _FULL_READ_FILES
+        if is_within_budget or possible.header is None:
             return False
         series = self._series.get(possible.candidate.series)
         if series is None or not possible.candidate.precedes(series.newest):
@@ -134,6 +149,7 @@ class Survey:
         self, location: BackupLocation, possible: PossibleBackup, name: str, *, is_only: bool
     ) -> ExaminedBackup | None:
         previous = self.source
+        self._read_files += 1
         with ExitStack() as stack:
             try:
                 backup = self._open_and_examine(location, possible.candidate, name, stack, is_only=is_only)
@@ -198,8 +214,9 @@ class Survey:
 
     def _examine(self, source: BackupSource, candidate: BackupCandidate) -> ExaminedBackup | None:
         """Return the backup if it is intact or superseded. Otherwise, record why it is unusable."""
-        outline = self._outline(source, candidate)
         series = self._series.get(candidate.series)
+        # Looking for a time that does not exist reads thousands of records.
+        outline = self._outline(source, candidate, has_time=series is None or series.newest.data_time is not None)
         betters = (self.best, series.newest if series is not None else None)
         is_superseded = outline and any(
             better and better.live_keys and better.supersedes(outline) for better in betters
@@ -226,7 +243,7 @@ class Survey:
             self.source = source
         return backup
 
-    def _outline(self, source: BackupSource, candidate: BackupCandidate) -> ExaminedBackup | None:
+    def _outline(self, source: BackupSource, candidate: BackupCandidate, *, has_time: bool) -> ExaminedBackup | None:
         """Describe a backup from a few of its pages. For a member, the revision is the highest that it could reach."""
         if (peeked := boltdb.peek_file(source.path)) is None:
             return None
@@ -237,15 +254,22 @@ class Survey:
                 return None
             revision += wal.pending_writes
         with suppress(SnapshotDamaged):
-            return self._describe(source, candidate, source.path, revision, peeked.members)
+            return self._describe(source, candidate, source.path if has_time else None, revision, peeked.members)
         return None
 
     def _describe(
-        self, source: BackupSource, candidate: BackupCandidate, path: Path, revision: int, members: tuple[Member, ...]
+        self,
+        source: BackupSource,
+        candidate: BackupCandidate,
+        path: Path | None,
+        revision: int,
+        members: tuple[Member, ...],
     ) -> ExaminedBackup:
+        """`path` is the database in which to look for a time, if the name has none."""
         name = source.wrapping.name
         data_time = name.taken_at if name is not None and not name.assumption else None
-        data_time = data_time or newest_time_in(path, now=self.options.dependencies.context.clock.now())
+        if data_time is None and path is not None:
+            data_time = newest_time_in(path, now=self.options.dependencies.context.clock.now())
         identity = (value for member in members for value in (format_etcd_id(member.id), *member.peer_urls))
         return ExaminedBackup(source.name, candidate, revision, frozenset(identity), data_time)
 
