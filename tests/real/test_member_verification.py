@@ -152,6 +152,59 @@ def test_value_with_two_possible_originals_is_named(member: StoppedMember) -> No
     assert " /large (revision 5)" in replay.doubts[0]
 
 
+DOCUMENT = LARGE[:1999] + b"1"
+SPARSE = LARGE[:600] + bytes(3000) + LARGE[-600:]
+FILLED = LARGE[:600] + bytes(511) + b"x" * 1978 + bytes(511) + LARGE[-600:]
+"""Differs from SPARSE only in sectors that are entirely zero there, at any offset in the file."""
+CONFIG = [put(b"/config", b"old"), put(b"/config", b"new")]
+NEXT_DOCUMENT = DOCUMENT[:-1] + b"2"
+FAILED_SIMILAR_WRITES = {
+    "other contents": (SPARSE, [create(b"/value", LARGE[1000 : 1000 + len(SPARSE)])]),
+    "after a later write": (SPARSE, [*puts(range(3)), *[create(b"/value", FILLED)] * 3]),
+    "repeated creation": (DOCUMENT, [create(b"/config", b"new"), *[create(b"/value", NEXT_DOCUMENT)] * 3]),
+    "active alarm": (DOCUMENT, [alarm(is_raised=True), CONFIG[1], *[put(b"/value", NEXT_DOCUMENT)] * 3]),
+    "disarmed alarm": (
+        DOCUMENT,
+        [alarm(is_raised=True), CONFIG[1], *[put(b"/value", NEXT_DOCUMENT)] * 3, alarm(is_raised=False)],
+    ),
+}
+
+
+@pytest.mark.parametrize("name", FAILED_SIMILAR_WRITES)
+def test_failed_write_does_not_replace_a_value_that_predates_the_wal(member: StoppedMember, name: str) -> None:
+    value, logged = FAILED_SIMILAR_WRITES[name]
+    requests = encode([*CONFIG, put(b"/value", value), *logged])
+    member.apply(requests)
+    member.log(requests, purged=3)
+
+    state = member.build_state()
+
+    assert values_of(state)[b"/value"] == value
+    assert (state.replay.damage, state.replay.wal.problem, state.replay.warnings) == ("", "", ())
+
+
+def test_denied_write_does_not_replace_a_value_that_predates_the_wal(member: StoppedMember) -> None:
+    old = [*encode([*CONFIG, put(b"/value", DOCUMENT)]), *enable_authentication()]
+    requests = [*old, *encode([CONFIG[1], *[put(b"/value", NEXT_DOCUMENT)] * 3], user=b"sensor")]
+    member.apply(requests)
+    member.log(requests, purged=len(old))
+
+    state = member.build_state()
+
+    assert (values_of(state)[b"/value"], state.replay.damage) == (DOCUMENT, "")
+
+
+def test_zeros_that_a_client_may_have_written_are_kept_and_named(member: StoppedMember) -> None:
+    requests = encode([*puts(range(3)), put(b"/value", SPARSE), create(b"/value", FILLED)])
+    member.apply(requests)
+    member.log(requests, purged=4)
+
+    state = member.build_state()
+
+    assert (values_of(state)[b"/value"], state.replay.damage) == (SPARSE, "")
+    assert " /value (revision 5)" in state.replay.doubts[0]
+
+
 def test_flipped_bit_in_a_key_is_recovered(member: StoppedMember) -> None:
     requests = encode(puts(range(10)))
     member.apply(requests)

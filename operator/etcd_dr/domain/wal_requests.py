@@ -6,6 +6,7 @@ in rpc.proto. Invalid requests are treated as no-ops.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from enum import IntEnum
 from typing import NamedTuple
@@ -22,7 +23,16 @@ _GRANT = 8
 _REVOKE = 9
 _ALARM = 10
 _AUTH_ENABLE = 1000
-_TXN_TAG = _TXN << 3 | 2
+_CONDITIONAL_PUT = re.compile(
+    rb"""
+    \x32 VARINT                                                       # txn
+    \x0a VARINT \x10\x02 \x1a ([\0-\x7f]) (.{1,127}?) \x30 (VARINT)   # compare: key size, key, mod_revision
+    \x12 VARINT \x12 VARINT \x0a \1 \2 \x12                           # success: a put of that key, up to its value
+    """.replace(b"VARINT", rb"[\x80-\xff]*[\0-\x7f]"),
+    re.VERBOSE | re.DOTALL,
+)
+_FAILURE_TAG = 0x1A
+_RANGE_TAG = 0x0A
 _HEADER_TAG = 0xA2
 """The first tag byte of the request header (field 100), which etcd writes last."""
 _MAX_TXN_DEPTH = 8
@@ -129,13 +139,11 @@ def parse_wal_request(
 
     `base` is added to the offsets of values. `key_cache` interns the keys, so that repeated keys share one object.
     """
-    try:
-        if raw[offset] == _TXN_TAG:
-            update = _parse_conditional_put(raw, offset + 1, end, base, {} if key_cache is None else key_cache)
-            if update is not None:
-                return update
-    except (IndexError, MalformedProtobuf):
-        pass  # Fall back to the general parser.
+    if (update := locate_conditional_put(raw, offset, end)) is not None:
+        key, revision, start, stop = update
+        key = key if key_cache is None else key_cache.setdefault(key, key)
+        put = WalPut(key, base + start, stop - start, hash(raw[start:stop]), 0)
+        return WalTxn((WalCompare(key, _MOD, _EQUAL, revision, False),), (put,), ())
     try:
         for number, start, stop in locate_fields(raw, offset, end):
             if number == _V2:
@@ -154,50 +162,28 @@ def enables_authentication(raw: bytes, offset: int, end: int) -> bool:
         return False
 
 
-def _parse_conditional_put(
-    raw: bytes, offset: int, end: int, base: int, key_cache: dict[bytes, bytes]
-) -> WalTxn | None:
-    """Parse a transaction that writes one key if its modification revision matches.
+def locate_conditional_put(raw: bytes, offset: int, end: int) -> tuple[bytes, int, int, int] | None:
+    """Parse a transaction that writes one key without a lease if its modification revision matches.
 
-    Nearly all Kubernetes writes have this form, and this fast path is three times as fast as the general parser.
-    Returns None for any other transaction or field order. Raises IndexError or MalformedProtobuf for invalid data.
+    Returns the key, that revision, and the start and end offsets of the value, or None for any other request or field
+    order. Nearly all Kubernetes writes have this form, and this function is much faster than the general parser.
     """
-    while raw[offset] > 0x7F:  # Skip the length of the transaction.
-        offset += 1
-    condition_end = offset + 3 + raw[offset + 2]
-    size = raw[offset + 6]
-    # Expect a condition of less than 128 bytes that tests the modification revision for equality.
-    if raw[offset + 1] != 0x0A or raw[offset + 3 : offset + 6] != b"\x10\x02\x1a" or condition_end > end:
+    match = _CONDITIONAL_PUT.match(raw, offset, end)
+    if match is None or len(key := match[2]) != match[1][0]:
         return None
-    key = raw[offset + 7 : offset + 7 + size]
-    offset += 7 + size
-    revision, offset = read_varint_at(raw, offset + 1) if raw[offset] == 0x30 else (0, 0)
-    if offset != condition_end or raw[offset] != 0x12:
+    try:
+        revision, _ = read_varint_at(match[3], 0)
+        size, start = read_varint_at(raw, match.end())
+        rest = start + size
+        if rest < end and raw[rest] == _FAILURE_TAG:  # The failure branch may only read.
+            branch_size, rest = read_varint_at(raw, rest + 1)
+            if raw[rest] != _RANGE_TAG:
+                return None
+            rest += branch_size
+    except (IndexError, MalformedProtobuf):
         return None
-    size, offset = read_varint_at(raw, offset + 1)
-    then_end = offset + size
-    size, offset = read_varint_at(raw, offset + 1) if raw[offset] == 0x12 else (0, 0)
-    if (
-        offset + size != then_end
-        or raw[offset] != 0x0A
-        or raw[offset + 1] != len(key)
-        or not raw.startswith(key, offset + 2)
-    ):
-        return None
-    offset += 2 + len(key)
-    size, offset = read_varint_at(raw, offset + 1) if raw[offset] == 0x12 else (0, end)
-    value_end = offset + size
-    if value_end != then_end:  # The put has a lease.
-        return None
-    rest = then_end
-    if rest < end and raw[rest] == 0x1A:  # The failure branch may only read the key.
-        size, rest = read_varint_at(raw, rest + 1)
-        rest = rest + size if raw[rest] == 0x0A and rest + size == sum(read_varint_at(raw, rest + 1)) else -1
-    if rest != end and (rest < 0 or raw[rest] != _HEADER_TAG):
-        return None
-    key = key_cache.setdefault(key, key)
-    put = WalPut(key, base + offset, value_end - offset, hash(raw[offset:value_end]), 0)
-    return WalTxn((WalCompare(key, _MOD, _EQUAL, revision, False),), (put,), ())
+    is_complete = rest == end or (rest < end and raw[rest] == _HEADER_TAG)
+    return (key, revision, start, start + size) if is_complete else None
 
 
 def _parse_request_field(raw: bytes, kind: int, offset: int, end: int, base: int) -> WalOperation | None:

@@ -28,7 +28,7 @@ from etcd_dr.domain.protobuf import MalformedProtobuf, encode_field, iter_fields
 
 _LENGTH = struct.Struct("<Q")
 _SIZE_MASK = (1 << 56) - 1
-_SHIFTS = range(14, 70, 7)
+_SHIFTS = range(21, 70, 7)
 _UINT64_MASK = (1 << 64) - 1
 METADATA_RECORD = 1
 ENTRY_RECORD = 2
@@ -59,6 +59,11 @@ def read_varint_at(raw: WalBytes, offset: int) -> tuple[int, int]:
     if byte < 0x80:
         return value - 0x80 + (byte << 7), offset
     value += (byte << 7) - 0x4080
+    byte = raw[offset]
+    offset += 1
+    if byte < 0x80:
+        return value + (byte << 14), offset
+    value += (byte & 0x7F) << 14
     for shift in _SHIFTS:
         byte = raw[offset]
         offset += 1

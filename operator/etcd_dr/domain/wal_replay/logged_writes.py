@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
+from dataclasses import dataclass
+from enum import Enum, auto
 from math import inf
-from typing import NamedTuple
 
 from etcd_dr.domain.wal_replay.cluster_records import is_data_request
 from etcd_dr.domain.wal_replay.permission_checks import request_user
 from etcd_dr.domain.wal_replay.raft_log import RaftEntry
 from etcd_dr.domain.wal_requests import (
+    CompareResult,
     CompareTarget,
     WalAlarm,
     WalDelete,
@@ -20,6 +22,7 @@ from etcd_dr.domain.wal_requests import (
     WalPut,
     WalTxn,
     flatten_operations,
+    locate_conditional_put,
     parse_wal_request,
 )
 from etcd_dr.domain.write_ahead_log import locate_fields
@@ -30,17 +33,29 @@ ZERO_SECTOR = bytes(SECTOR_BYTES)
 _NEUTRAL_FIELDS = frozenset({3, 7, 10, 11, 1012, 1013})
 """The requests that cannot change the outcome of a write (raft_internal.proto): Range, Compaction, the listing of
 alarms, LeaseCheckpoint, Authenticate and AuthStatus."""
+_IS_ZERO = ((CompareResult.EQUAL, 0), (CompareResult.LESS, 1))
 
 
-class LoggedValue(NamedTuple):
+class PutKind(Enum):
+    """The condition of a put. A creation requires that the key does not exist, and an update that it is unchanged."""
+
+    UNCONDITIONAL = auto()
+    CREATION = auto()
+    UPDATE = auto()
+    OTHER = auto()
+
+
+@dataclass(slots=True)
+class LoggedValue:
     """The last request that puts a given value under a given key."""
 
     entry_index: int
     is_repeated: bool
-    is_unconditional: bool
+    kind: PutKind
 
 
-class LastRequest(NamedTuple):
+@dataclass(slots=True)
+class LastRequest:
     """The last request for a key. `keeps_key` is None if the request suggests nothing about the key's existence."""
 
     entry_index: int
@@ -58,6 +73,7 @@ class LoggedWrites:
         rules_changed_at: The last entry after which etcd may accept a write that it rejected before. It changes an
             alarm or a permission, grants a lease that a put has already used, or is not understood.
         has_users: Whether a write has a username, so that etcd may have denied it.
+        alarms: Whether each request for an alarm raises it, by entry index.
         leases: Whether the last request for each lease grants it.
     """
 
@@ -67,6 +83,7 @@ class LoggedWrites:
         self.rules_changed_at = 0
         self.has_users = False
         self.last_requests: dict[bytes, LastRequest] = {}
+        self.alarms: dict[int, bool] = {}
         self.leases: dict[int, bool] = {}
         self._values: dict[int, LoggedValue] = {}
         self._sizes: dict[int, int] = {}
@@ -82,9 +99,9 @@ class LoggedWrites:
         self._apply_ranges()
 
     def find_value(self, key: bytes, value: bytes) -> LoggedValue | None:
-        logged = self._values.get(hash((key, hash(value))))
+        logged = self._values.get(hash((key, value)))
         if logged is not None and (kept := self.find_kept_value(key)) > logged.entry_index:
-            return LoggedValue(kept, is_repeated=True, is_unconditional=False)
+            return LoggedValue(kept, is_repeated=True, kind=PutKind.OTHER)
         return logged
 
     def find_kept_value(self, key: bytes, *, up_to: float = inf) -> int:
@@ -114,6 +131,11 @@ class LoggedWrites:
 
     def _add(self, entry: RaftEntry) -> None:
         index, data = entry.index, entry.data
+        if (conditional := locate_conditional_put(data, 0, len(data))) is not None:  # A fast path for Kubernetes
+            key, revision, start, end = conditional
+            self.write_indexes.append(index)
+            self._add_put(index, key, data[start:end], 0, PutKind.UPDATE if revision else PutKind.CREATION)
+            return
         request = parse_wal_request(data, 0, len(data), base=0)
         if request is None:
             numbers = (number for number, _, _ in locate_fields(data, 0, len(data)))
@@ -121,6 +143,7 @@ class LoggedWrites:
                 self.rules_changed_at = index
         elif isinstance(request, WalAlarm):
             self.rules_changed_at = index
+            self.alarms[index] = request.is_raised
         elif isinstance(request, WalLeaseGrant):
             self.leases[request.lease] = True
             if request.lease in self._used_leases:
@@ -135,7 +158,10 @@ class LoggedWrites:
             self.has_users = self.has_users or bool(request_user(data))
         for operation in flatten_operations(request):
             if isinstance(operation, WalPut):
-                self._add_put(operation, request, index, data)
+                key, start, size_bytes, _, lease = operation
+                value = data[start : start + size_bytes] if size_bytes >= 0 else None
+                self._used_leases.add(lease)
+                self._add_put(index, key, value, lease, _classify_put(request))
             elif isinstance(operation, WalDelete) and operation.end:
                 self._ranges.append((index, operation))
             elif isinstance(operation, WalDelete):
@@ -145,23 +171,22 @@ class LoggedWrites:
                 self.leases[operation.lease] = False
                 self._last_revocation = index
 
-    def _add_put(self, put: WalPut, request: WalOperation, index: int, data: bytes) -> None:
-        key, offset, size_bytes, digest, lease = put
-        is_unconditional = put is request
-        self._used_leases.add(lease)
-        if size_bytes < 0:
+    def _add_put(self, index: int, key: bytes, value: bytes | None, lease: int | None, kind: PutKind) -> None:
+        """`value` and `lease` are None if the put keeps them."""
+        if value is None:
             self._kept_values.setdefault(key, []).append(index)
         else:
-            identity = hash((key, digest))
-            self._values[identity] = LoggedValue(index, identity in self._values, is_unconditional)
-            self._sizes[hash((key, size_bytes))] = index
-            if size_bytes >= SECTOR_BYTES and data.find(ZERO_SECTOR, offset, offset + size_bytes) >= 0:
-                self._sparse_sizes.add(hash((key, size_bytes)))
+            identity = hash((key, value))
+            self._values[identity] = LoggedValue(index, identity in self._values, kind)
+            size_identity = hash((key, len(value)))
+            self._sizes[size_identity] = index
+            if ZERO_SECTOR in value:
+                self._sparse_sizes.add(size_identity)
         previous = self.last_requests.get(key)
         # An update of a deleted key usually fails, and a put that keeps the value or the lease needs an existing key.
-        is_late_update = previous is not None and not previous.keeps_key and _is_update(request)
-        keeps_key = None if is_late_update or lease is None or size_bytes < 0 else True
-        self.last_requests[key] = LastRequest(index, keeps_key, lease or 0, is_unconditional)
+        is_late_update = previous is not None and not previous.keeps_key and kind is PutKind.UPDATE
+        keeps_key = None if is_late_update or lease is None or value is None else True
+        self.last_requests[key] = LastRequest(index, keeps_key, lease or 0, kind is PutKind.UNCONDITIONAL)
 
     def _apply_ranges(self) -> None:
         keys = sorted(self.last_requests) if self._ranges else []
@@ -172,7 +197,7 @@ class LoggedWrites:
                 if self.last_requests[key].entry_index <= index:
                     self.last_requests[key] = LastRequest(index, keeps_key=False)
                 elif not self.last_requests[key].is_unconditional:
-                    self.last_requests[key] = self.last_requests[key]._replace(keeps_key=None)
+                    self.last_requests[key].keeps_key = None
             del keys[first:last]
 
 
@@ -180,6 +205,13 @@ def _contains(delete: WalDelete, key: bytes) -> bool:
     return delete.key <= key and (key < delete.end or delete.end == b"\0")
 
 
-def _is_update(request: WalOperation) -> bool:
-    conditions = request.conditions if isinstance(request, WalTxn) else ()
-    return any(condition.target == CompareTarget.MOD and condition.operand for condition in conditions)
+def _classify_put(request: WalOperation) -> PutKind:
+    if not isinstance(request, WalTxn):
+        return PutKind.UNCONDITIONAL
+    if any(condition.target == CompareTarget.MOD and condition.operand for condition in request.conditions):
+        return PutKind.UPDATE
+    is_creation = any(
+        condition.target <= CompareTarget.MOD and (condition.relation, condition.operand) in _IS_ZERO
+        for condition in request.conditions
+    )
+    return PutKind.CREATION if is_creation else PutKind.OTHER

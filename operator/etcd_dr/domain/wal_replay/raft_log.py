@@ -50,7 +50,7 @@ class EntryId:
     index: int
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # A frozen instance takes four times as long to create.
 class RaftEntry:
     index: int
     is_conf_change: bool

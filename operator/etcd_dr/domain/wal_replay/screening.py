@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from etcd_dr.domain.cluster import INITIAL_REVISION
 from etcd_dr.domain.database import DatabaseStatus, KeyVersion, parse_record_key
-from etcd_dr.domain.wal_replay.logged_writes import ZERO_SECTOR, LoggedValue, LoggedWrites
+from etcd_dr.domain.wal_replay.logged_writes import ZERO_SECTOR, LoggedValue, LoggedWrites, PutKind
 from etcd_dr.domain.wal_replay.raft_log import WalSection
 from etcd_dr.domain.write_ahead_log import read_varint_at
 
@@ -29,14 +29,15 @@ _AFTER_KEY = re.compile(rb"\x10[\x80-\xff]*[\0-\x7f]\x18[\x80-\xff]*[\0-\x7f]\x2
 class SuspectValue(NamedTuple):
     """A value that is in no request, although the log appears to have its write.
 
-    If `entries` is not empty, the requests of the neighboring records place that write in this range of indexes.
-    Otherwise, the value has a zeroed sector, which the logged values of its key and size do not have.
+    Only the `entries` can have written it. If `is_placed` is true, the requests of both neighboring records are known.
+    Otherwise, it may predate the log, and has a sector of zeros that the logged values of its key and size do not have.
     """
 
     key: bytes
     revision: int
     size_bytes: int
-    entries: range = range(0)
+    entries: range
+    is_placed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +82,8 @@ def screen(
     return scan.summarize()
 
 
-class _Anchor(NamedTuple):
+@dataclass(slots=True)
+class _Anchor:
     """A record whose request is known."""
 
     revision: int
@@ -100,6 +102,7 @@ class _Scan:
         self._last_section = next((section for section in reversed(sections) if section.covers(applied_index)), None)
         # Every revision takes an entry, so the log cannot have written the older records.
         self._oldest_logged = status.current_revision - (applied_index - min(self._starts, default=applied_index))
+        self._alarm_entries = _span_alarms(writes.alarms, applied_index, is_active=bool(status.alarms))
         self._unseen = dict(writes.last_requests)
         self._missing_revision = 0
         self._unlogged_revision = 0
@@ -146,12 +149,12 @@ class _Scan:
             self._newest_put = version
 
     def _compare_value(self, key: bytes, revision: int, record: bytes, *, is_live: bool) -> None:
-        value, version, lease = _parse_record(record, len(key))
+        value, is_creation, lease = _parse_record(record, len(key))
         if lease and is_live and lease not in self._leases:
             self._odd_keys.add(key)
         if (logged := self._writes.find_value(key, value)) is not None:
             self._has_logged_value = True
-            if _identifies_request(logged, version):
+            if _identifies_request(logged, is_creation=is_creation) and logged.entry_index not in self._alarm_entries:
                 self._add_anchor(_Anchor(revision, logged.entry_index))
             return
         self._unlogged_revision = self._unlogged_revision or revision
@@ -160,7 +163,10 @@ class _Scan:
                 self._first_foreign_key = self._first_foreign_key or key
                 self._unlogged.clear()
             return
-        suspect = SuspectValue(key, revision, len(value))
+        newer = self._newer_anchor
+        is_bounded = newer is not None and self._reaches_database(newer.entry_index)
+        last_index = newer.entry_index if newer is not None and is_bounded else self._status.consistent_index or 0
+        suspect = SuspectValue(key, revision, len(value), range(last_index + 1))
         self._unlogged.append(suspect)
         if ZERO_SECTOR in value and not self._writes.has_zero_sector(key, len(value)):
             self._suspects[key, revision] = suspect
@@ -176,7 +182,9 @@ class _Scan:
                 entries = range(anchor.entry_index, newer.entry_index + 1)
                 for suspect in self._unlogged:
                     if self._writes.find_kept_value(suspect.key, up_to=newer.entry_index) <= anchor.entry_index:
-                        self._suspects[suspect.key, suspect.revision] = suspect._replace(entries=entries)
+                        self._suspects[suspect.key, suspect.revision] = suspect._replace(
+                            entries=entries, is_placed=True
+                        )
         if self._first_foreign_key is not None:
             self._add_odd_key(self._first_foreign_key, anchor.entry_index)
         self._unlogged.clear()
@@ -251,16 +259,25 @@ class _Scan:
         return sorted(idle), is_end_certain
 
 
-def _parse_record(record: bytes, key_bytes: int) -> tuple[bytes, int, int]:
-    """Return the value, the version and the lease of an mvccpb.KeyValue."""
+def _span_alarms(alarms: Mapping[int, bool], applied_index: int, *, is_active: bool) -> range:
+    """Return a range with all entries that an alarm may have rejected."""
+    first = min(alarms, default=0)
+    start = first if alarms.get(first) else 0
+    return range(start, applied_index + 1 if is_active else max(alarms, default=0))
+
+
+def _parse_record(record: bytes, key_bytes: int) -> tuple[bytes, bool, int]:
+    """Return the value of an mvccpb.KeyValue, whether it is the first version of its key, and its lease."""
     if match := _AFTER_KEY.match(record, 2 + key_bytes):  # A fast path for a short key
         size_bytes, start = read_varint_at(record, match.end())
         if key_bytes < 0x80 and start + size_bytes == len(record):
-            return record[start:], read_varint_at(record, match.start(1))[0], 0
+            return record[start:], match[1] == b"\x01", 0
     version = KeyVersion.parse(record)
-    return version.value or b"", version.version, version.lease
+    return version.value or b"", version.version == 1, version.lease
 
 
-def _identifies_request(logged: LoggedValue, version: int) -> bool:
+def _identifies_request(logged: LoggedValue, *, is_creation: bool) -> bool:
     """Return whether the request has written the record. Clients often repeat a "create unless it exists" request."""
-    return not logged.is_repeated and (logged.is_unconditional or version > 1)
+    if logged.is_repeated:
+        return False
+    return logged.kind is PutKind.UNCONDITIONAL if is_creation else logged.kind is not PutKind.CREATION

@@ -1,9 +1,10 @@
 """Restores values from the WAL, if a disk has lost some of their sectors and no base exists for a replay of their write.
 
-A value is restored only if exactly one logged value can be its original. That value has the same key and size, and
+The value may be intact and older than the WAL, which then has only failed requests for it. A value is therefore
+restored only if exactly one logged value of the same key and size can be its original, and
 
-- differs only in sectors of the file that are entirely zero, or
-- has the same first sector, and was requested between the requests of the neighboring records.
+- the requests of the neighboring records prove that the WAL has its write, or
+- the two differ only by zeros that start and end with sectors of the file, which a client cannot aim at.
 """
 
 from __future__ import annotations
@@ -24,6 +25,16 @@ from etcd_dr.domain.wal_requests import WalPut, flatten_operations, parse_wal_re
 from etcd_dr.domain.write_ahead_log import locate_fields
 
 _VALUE_FIELD = 5  # kv.proto, KeyValue
+_EDGE_BYTES = 8
+"""Binary data can have a few zeros of its own at the edge of a lost sector."""
+
+
+@dataclass(frozen=True, slots=True)
+class Repair:
+    """The suspects that were restored, and those that have two explanations. The WAL has no original of the others."""
+
+    restored: list[SuspectValue] = field(default_factory=list)
+    ambiguous: list[SuspectValue] = field(default_factory=list)
 
 
 @dataclass(slots=True)
@@ -33,23 +44,34 @@ class _StoredValue:
     suspect: SuspectValue
     file_offset: int
     originals: set[bytes] = field(default_factory=set)
+    has_lookalike: bool = False
+    is_proven: bool = False
 
 
-def repair_values(path: Path, suspects: Sequence[SuspectValue], entries: Iterable[RaftEntry]) -> list[SuspectValue]:
-    """Overwrite the suspect values of a scratch copy whose originals are known, and return them."""
+def repair_values(
+    path: Path, suspects: Sequence[SuspectValue], entries: Iterable[RaftEntry], *, has_users: bool
+) -> Repair:
+    """Overwrite the suspect values of a scratch copy whose originals are known.
+
+    If `has_users` is true, the neighbors prove nothing, because etcd may have denied their requests.
+    """
+    values = list(_locate(path, suspects))
     stored: dict[tuple[bytes, int], list[_StoredValue]] = defaultdict(list)
-    for value in _locate(path, suspects):
+    for value in values:
         stored[value.suspect.key, value.suspect.size_bytes].append(value)
-    repaired = []
+    repair = Repair()
     with path.open("r+b") as file:
         for index, key, logged in _iter_logged_values(entries):
             for value in stored.get((key, len(logged)), ()):
-                if len(value.originals) < 2 and _can_be_original(file.fileno(), value, logged, index):
-                    value.originals.add(logged)
-        for value in (value for values in stored.values() for value in values if len(value.originals) == 1):
-            os.pwrite(file.fileno(), value.originals.pop(), value.file_offset)
-            repaired.append(value.suspect)
-    return repaired
+                if len(value.originals) < 2 and index in value.suspect.entries:
+                    _compare(file.fileno(), value, logged, has_users=has_users)
+        for value in values:
+            if len(value.originals) == 1 and value.is_proven:
+                os.pwrite(file.fileno(), value.originals.pop(), value.file_offset)
+                repair.restored.append(value.suspect)
+            elif value.originals or value.has_lookalike or value.suspect.is_placed:
+                repair.ambiguous.append(value.suspect)
+    return repair
 
 
 def _locate(path: Path, suspects: Sequence[SuspectValue]) -> Iterator[_StoredValue]:
@@ -70,10 +92,7 @@ def _iter_logged_values(entries: Iterable[RaftEntry]) -> Iterator[tuple[int, byt
                 yield entry.index, put.key, data[put.value_offset : put.value_offset + put.size_bytes]
 
 
-def _can_be_original(descriptor: int, value: _StoredValue, logged: bytes, entry_index: int) -> bool:
-    entries = value.suspect.entries
-    if entries and entry_index not in entries:
-        return False
+def _compare(descriptor: int, value: _StoredValue, logged: bytes, *, has_users: bool) -> None:
     skipped = value.file_offset % SECTOR_BYTES
     size_bytes = -(-(skipped + len(logged)) // SECTOR_BYTES) * SECTOR_BYTES
     actual = os.pread(descriptor, size_bytes, value.file_offset - skipped)
@@ -81,4 +100,10 @@ def _can_be_original(descriptor: int, value: _StoredValue, logged: bytes, entry_
     sectors = (slice(start, start + SECTOR_BYTES) for start in range(0, size_bytes, SECTOR_BYTES))
     different = [sector for sector in sectors if actual[sector] != expected[sector]]
     is_zeroed = not any(any(actual[sector]) for sector in different)
-    return is_zeroed or (bool(entries) and different[0].start > 0)
+    has_same_start = different[0].start > 0
+    value.has_lookalike |= has_same_start
+    if is_zeroed or (value.suspect.is_placed and has_same_start):
+        lost = expected[different[0].start : min(different[-1].stop, skipped + len(logged))]
+        is_cut_at_sectors = is_zeroed and any(lost[:_EDGE_BYTES]) and any(lost[-_EDGE_BYTES:])
+        value.originals.add(logged)
+        value.is_proven = is_cut_at_sectors or (value.suspect.is_placed and not has_users)

@@ -73,17 +73,16 @@ class Verifier:
         base = route.base
         if not route.screening.suspects or (path := base.select()) is None:
             return result
-        repaired = repair_values(path, route.screening.suspects, self.routes.all_entries(up_to=base.index))
-        if not repaired:
-            return result
-        self.routes.report_damage(base.kind, _describe_altered([(value.key, value.revision) for value in repaired]))
+        has_users = route.writes.has_users or (base.status is not None and base.status.auth_enabled)
+        entries = self.routes.all_entries(up_to=base.index)
+        repair = repair_values(path, route.screening.suspects, entries, has_users=has_users)
+        route = replace(route, screening=replace(route.screening, suspects=tuple(repair.ambiguous)))
+        if not (restored := repair.restored):
+            return replace(result, route=route)
+        self.routes.report_damage(base.kind, _describe_altered([(value.key, value.revision) for value in restored]))
         result.discard()
-        remaining = set(route.screening.suspects).difference(repaired)
-        route = replace(
-            route,
-            base=replace(base, status=self.routes.examine(path).intact_status, repaired_values=len(repaired)),
-            screening=replace(route.screening, suspects=tuple(v for v in route.screening.suspects if v in remaining)),
-        )
+        status = self.routes.examine(path).intact_status
+        route = replace(route, base=replace(base, status=status, repaired_values=len(restored)))
         return self.replays.follow(route) or RouteResult(route, route.base)
 
     def _belongs_to_log(self, route: Route) -> bool:
