@@ -6,9 +6,11 @@ on real etcd and counts the remaining keys.
 
 from __future__ import annotations
 
+import pytest
+
 from builders.planning import ALL_MEMBERS, CLUSTER_ID, PlanningHarness
 from builders.planning_result import assert_contains_in_order, suggested_commands
-from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.cluster import MemberList, format_etcd_id
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.histories import describe_histories, list_histories
@@ -118,6 +120,23 @@ def test_does_not_replace_members_after_the_first_kubeadm_node_bootstraps_again(
     assert not result.other_problems
     assert result.recommended is None
     assert "bootstrapped again" in result.member("cp2").evidence[-1]
+
+
+@pytest.mark.parametrize("cluster_id", [CLUSTER_ID, 0xDD])
+@pytest.mark.parametrize(("revision", "is_recommended"), [(1, True), (16, False)])
+def test_recommends_replacing_a_running_separate_cluster_only_if_it_has_no_writes(
+    planning: PlanningHarness, cluster_id: int, revision: int, is_recommended: bool
+) -> None:
+    separate = planning.member("cp3")
+    separate.cluster_id = cluster_id
+    separate.revision = revision
+    separate.member_list_override = MemberList(cluster_id, (separate.list_entry,))
+
+    result = planning.assess()
+
+    [replacement] = [candidate for candidate in result.candidates if candidate.method is RecoveryMethod.REPLACE]
+    assert replacement.is_possible
+    assert [candidate for candidate in result.candidates if candidate.is_recommended] == [replacement] * is_recommended
 
 
 def test_replaces_a_foreign_member_that_has_no_writes(planning: PlanningHarness) -> None:

@@ -106,15 +106,6 @@ def _diverged_histories(assessment: Assessment) -> list[DataHistory]:
     return [DataHistory.of(members, cluster_id) for (cluster_id, _), members in groups.items()]
 
 
-def blocking_diverged_members(assessment: Assessment) -> tuple[MemberAssessment, ...]:
-    """Return the diverged members that prevent the planner from recommending a recovery method.
-
-    Members that were re-bootstrapped on empty disks are excluded, because the planner prefers the original data and
-    reports their new writes as lost.
-    """
-    return tuple(member for member in diverged_members(assessment) if not member.is_rebootstrapped)
-
-
 def describe_histories(assessment: Assessment) -> str:
     versions = list_histories(assessment)
     if len(versions) < 2:

@@ -25,11 +25,7 @@ from etcd_dr.domain.recovery.candidate import (
     PlanOptions,
     RecoveryMethod,
 )
-from etcd_dr.domain.recovery.data_loss.histories import (
-    blocking_diverged_members,
-    describe_histories,
-    existing_cluster_loss,
-)
+from etcd_dr.domain.recovery.data_loss.histories import describe_histories, diverged_members, existing_cluster_loss
 from etcd_dr.domain.recovery.data_loss.losses import describe_loss
 from etcd_dr.domain.recovery.data_loss.untested_etcd import unproven_damage
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin, extract_plan_facts
@@ -163,7 +159,7 @@ def _recommend(
         case QuorumStatus.HELD:
             return None if assessment.data_conflict else _recommend_with_quorum(assessment, ready)
         case QuorumStatus.MAY_RETURN:
-            if blocking_diverged_members(assessment) or assessment.regression:
+            if diverged_members(assessment) or assessment.regression:
                 return None
             start = _find_candidate(ready, RecoveryMethod.START)
             repair = _find_candidate(ready, RecoveryMethod.REPAIR)
@@ -171,7 +167,7 @@ def _recommend(
                 return repair
             return start or repair
         case QuorumStatus.LOST_FOR_GOOD:
-            if new_cluster.has_unreadable_data or assessment.data_conflict or blocking_diverged_members(assessment):
+            if new_cluster.has_unreadable_data or assessment.data_conflict or diverged_members(assessment):
                 return None
             if new_cluster.restore.ambiguity is not None and not new_cluster.is_survivor_newer:
                 return None

@@ -161,9 +161,10 @@ def _build_candidate(
 
 
 def is_stray_member(assessment: Assessment, member: MemberAssessment) -> bool:
-    """Return whether a member has split off into its own cluster, with less data than the main cluster.
+    """Return whether a member has split off from the main cluster with fewer revisions, and serves no other cluster.
 
-    If so, the recovery keeps the main cluster and reports the member's writes as data loss.
+    If so, the recovery keeps the main cluster and reports the member's writes as data loss. If two clusters respond,
+    clients may be using either, so the user chooses.
     """
     cluster_revision = assessment.highest_member_revision
     if (
@@ -171,10 +172,9 @@ def is_stray_member(assessment: Assessment, member: MemberAssessment) -> bool:
         or member.id is None
         or member.revision is None
         or cluster_revision is None
+        or (member.is_live and assessment.split_brain_problem)
     ):
         return False
-    if member.separate_cluster:
-        return member.is_rebootstrapped
     return member.revision < cluster_revision and not member.predates_rebootstrap
 
 
