@@ -131,7 +131,8 @@ class HintCompleter:
         excluded = set(args)
         if "--plan" in args:
             excluded.add("--new-node")  # The plan specifies its machines.
-        saves_file = name == "snapshot save" and bool(args) and not args[0].startswith(("-", "&", ";"))
+        operands = args[2:] if args[:1] == ["--endpoint"] else args
+        saves_file = name == "snapshot save" and bool(operands) and not operands[0].startswith(("-", "&", ";"))
         if saves_file:
             excluded |= _ENCRYPTION_FLAGS  # The file is never encrypted.
         missing = [option for option in self._options_for(name) if option.split()[0] not in excluded]
