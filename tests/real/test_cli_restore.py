@@ -191,8 +191,11 @@ def test_systemd_unit_and_client_certificate_are_detected_over_ssh(
     systemctl.send_command(str(plane.directory / "m1/manager/systemd.sock"), ["systemctl", "stop", "etcd.service"])
     flags = ["--state-dir", str(tmp_path / "state"), *ssh_flags(plane.hosts["m1"])]
     unattended = cli("restore", "--yes", *flags)
+    dry_run = cli("restore", "--dry-run", "--allow-data-loss", *flags)
     started = answer_prompts([*PROGRAM, "restore", *flags])
 
+    assert dry_run.status == 2, dry_run.err
+    assert "no store is configured" in dry_run.out
     assert unattended.status == 78
     assert "no store is configured" in unattended.err
     assert started.status == 0, started.output

@@ -9,6 +9,7 @@ import io
 from collections.abc import Callable
 from dataclasses import replace
 from typing import get_args
+from unittest.mock import Mock
 
 import pytest
 
@@ -42,6 +43,7 @@ from etcd_dr.domain.snapshots.selection import parse_selector
 from etcd_dr.errors import Cancelled, NodeDenied, NothingPossible, StoreUnreachable
 from etcd_dr.hints import hint_commands
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
+from etcd_dr.workflows.recovery.method_selection import choose_method
 from etcd_dr.workflows.recovery.planning.proposal import PlanAuthor
 from fakes.control_plane import NODE_TYPES
 
@@ -273,3 +275,15 @@ ERROR = 'E0820 03:00:00.000000 1 run.go:1] "command failed"'
 )
 def test_failed_step_quotes_only_the_log_lines_that_explain_it(log: list[str], quoted: list[str]) -> None:
     assert quote_explaining_lines(log).splitlines()[1:] == [f"> {line}" for line in quoted]
+
+
+def test_dry_run_without_a_store_plans_the_start_of_a_stopped_member(planning: PlanningHarness) -> None:
+    planning.has_store = False
+    planning.stop("cp3")
+    session = PlannerSession(planning.assess())
+    session.stores = None
+    request = RestoreRequest(choice=restore_choice(), is_dry_run=True)
+
+    selection = choose_method(session, session.assess(request.choice), request, Mock())
+
+    assert selection.method.method is RecoveryMethod.START

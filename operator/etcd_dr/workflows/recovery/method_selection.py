@@ -147,11 +147,11 @@ def _choose_without_prompts(selection: Selection, request: RestoreRequest, dialo
 
 
 def _choose_for_dry_run(selection: Selection, request: RestoreRequest, dialog: RecoveryDialog) -> Selection:
-    """Choose as a user who accepts the defaults. For a cluster that is serving, choose a full restore."""
+    """Choose as a user who accepts the defaults. For a serving cluster with a store, choose a full restore."""
     overview = selection.overview
     options = selection.choice.options
     method = method_for_new_machines(overview.assessment, overview.candidates, options)
-    if method is None and is_serving_without_data_loss(overview.assessment):
+    if method is None and selection.session.stores is not None and is_serving_without_data_loss(overview.assessment):
         choice = selection.choice.with_options(allow_data_loss=True)
         overview = selection.session.propose(overview.result, choice, overview.unusable_backups)
         selection = replace(selection, overview=overview, choice=choice, method=overview.restore)

@@ -59,6 +59,10 @@ def check_prerequisites(selection: Selection, request: RestoreRequest, checks: C
 
 
 def _check_backup(selection: Selection, checks: CheckResults) -> None:
+    if selection.session.stores is None:
+        with checks.attempt("store"):
+            selection.session.target.require_store()
+        return
     overview = selection.overview
     archive = selection.session.archive
     snapshot = overview.restored_snapshot
