@@ -244,6 +244,8 @@ def several_leaders(check: ClusterCheck) -> Iterator[RuleMatch]:
     )
 )
 def isolated(check: ClusterCheck, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[RuleMatch]:
+    if endpoint.endpoint in check.view.clusters[0].unlisted:
+        return  # `member.not_listed` gives the cause, which is not the network.
     if not status.leader_id and any(other.leader_id for other in _voter_statuses(check)):
         yield RuleMatch(
             "the member responds but reports no leader, although other members have a leader",

@@ -8,6 +8,7 @@ from __future__ import annotations
 from builders.findings import assert_finding, assert_no_finding
 from builders.health_check import HealthCheckBuilder
 from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.members.observation import ProbeResult
 
 
 class TestQuorumLost:
@@ -188,6 +189,17 @@ class TestMemberIsolated:
         report = health.report()
 
         assert_finding(report.findings, "member.isolated", Severity.WARNING, member="m3")
+
+    def test_not_reported_for_a_member_that_may_belong_to_another_cluster(self) -> None:
+        health = HealthCheckBuilder()
+        health.set_member_list("m1", "m2", "m3", voters=["m1", "m2"])
+        health.set_leader("m3", leader=None)
+        health.update_endpoint("m3", quorum_read=ProbeResult())
+
+        report = health.report()
+
+        assert report.by_code("member.not_listed")
+        assert not report.by_code("member.isolated")
 
     def test_not_reported_if_no_member_has_a_leader(self) -> None:
         health = HealthCheckBuilder()
