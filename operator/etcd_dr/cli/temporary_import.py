@@ -43,9 +43,10 @@ def import_argument(
     # To skip the newer files, a command must specify the chosen backup instead of its location.
     invocation.add_backup_to_hints(imported.resolved.argument if unusable else argument, snapshot_id=str(snapshot.id))
     report_choice(invocation, imported.resolved, (*imported.warnings, *(data.problem for data in unusable)))
+    condition = "is readable" if imported.doubtful_keys else "is intact"
     invocation.note(
         escape_unprintable(
-            f"{imported.resolved.source.name} is intact: revision {database.revision}, "
+            f"{imported.resolved.source.name} {condition}: revision {database.revision}, "
             f"{format_count(database.live_keys, 'key')}, {format_size(database.size_bytes)}. It is called snapshot "
             f"{snapshot.id} below"
         )

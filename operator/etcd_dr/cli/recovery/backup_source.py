@@ -6,6 +6,7 @@ The lock, the journal and new snapshots are never written to it.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -14,7 +15,9 @@ from pathlib import Path
 from etcd_dr.adapters.temporary_stores import STATE_DIR_HINT, TemporaryStoreDirectories
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.errors import FileUnreadable, JournalDamaged, LocalStorageFull, StoreError
+from etcd_dr.domain.text import format_count
+from etcd_dr.errors import FileUnreadable, JournalDamaged, LocalStorageFull, NothingPossible, StoreError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.recovery import recoveries_dir, recovery_journal
 from etcd_dr.wiring.temporary_store import open_temporary_archive, with_temporary_store
 from etcd_dr.workflows.journal.status import unfinished_recovery_ids
@@ -23,20 +26,20 @@ from etcd_dr.workflows.recovery.session import RecoverySession
 
 @contextmanager
 def open_backup_source(
-    invocation: Invocation, session: RecoverySession, *, argument: str | None, plan: Plan | None
+    invocation: Invocation, session: RecoverySession, *, argument: str | None, plan: Plan | None, is_unattended: bool
 ) -> Iterator[RecoverySession]:
     """Add the backup at `argument` to the session, or the backup that an unfinished `plan` restores, if any."""
     with ExitStack() as cleanup:
         cleanup.callback(_discard_unused, session)
         if argument is not None:
-            session = _with_backup(invocation, session, argument, cleanup)
+            session = _with_backup(invocation, session, argument, cleanup, is_unattended=is_unattended)
         elif plan is not None and (directory := _directories(session).find(plan.facts.snapshot_id)) is not None:
             session = _with_store(session, directory, cleanup)
         yield session
 
 
 def _with_backup(
-    invocation: Invocation, session: RecoverySession, argument: str, cleanup: ExitStack
+    invocation: Invocation, session: RecoverySession, argument: str, cleanup: ExitStack, *, is_unattended: bool
 ) -> RecoverySession:
     from etcd_dr.cli.temporary_import import import_argument  # Loads the readers for archives and the WAL.
 
@@ -50,6 +53,16 @@ def _with_backup(
         if str(directories.root) in f"{error} {error.next_step}":
             error.next_step = f"The restore keeps a copy of the backup in {session.state_dir}. {STATE_DIR_HINT}"
         raise
+    if is_unattended and imported.doubtful_keys:
+        raise NothingPossible(
+            f"the restore was not started, because {format_count(imported.doubtful_keys, 'key')} may be damaged",
+            subject=imported.resolved.source.name,
+            next_step=hint(
+                "Specify the data of another member, or run the command in a terminal without --yes. To accept this "
+                "data without a terminal, convert it, and then specify the new file:",
+                ShellCommand(f"etcd-dr snapshot download {shlex.quote(imported.resolved.argument)} --to NEW-FILE"),
+            ),
+        )
     backup_id = str(imported.snapshot.id)
     directory = directories.rename(directory, backup_id)
     recoveries = recoveries_dir(session.state_dir, session.cluster)

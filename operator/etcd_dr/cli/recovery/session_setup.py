@@ -91,7 +91,8 @@ def open_session(
 
     `new_nodes` are the values of `--new-node`. If the command runs an existing plan, `find_plan` returns it, so that
     the plan's new machines and its access to the store are used instead. If there are new machines, discovery waits
-    only briefly for the nodes in `lost`. If `is_unattended` is set, discovery skips its optional prompt.
+    only briefly for the nodes in `lost`. If `is_unattended` is set, discovery skips its optional prompt, and a
+    `backup` that may be damaged is rejected.
     `backup` is the path or URL of a backup to restore.
 
     Raises UsageError if `changes_cluster` is true and TLS certificate verification is disabled.
@@ -141,7 +142,8 @@ def open_session(
         plan = find_plan(session)
         session = session.with_store_access_of(plan)
         if changes_cluster:
-            session = stack.enter_context(open_backup_source(invocation, session, argument=backup, plan=plan))
+            source = open_backup_source(invocation, session, argument=backup, plan=plan, is_unattended=is_unattended)
+            session = stack.enter_context(source)
         target, archive = session.target, session.stores
         if plan is not None and plan.new_machines:
             target = platform_cli(plan.platform).with_planned_nodes(invocation, session, plan)

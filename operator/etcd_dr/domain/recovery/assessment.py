@@ -246,6 +246,10 @@ class MemberAssessment:
         return self.inspection.replay.value if self.inspection is not None else None
 
     @property
+    def doubtful_keys(self) -> int:
+        return self.replay.doubtful_keys if self.replay is not None else 0
+
+    @property
     def readable_wal(self) -> WalPosition | None:
         """Unlike `wal`, this position includes the entries after any damage, if the member's files were replayed."""
         return self.replay.wal if self.replay is not None else self.wal

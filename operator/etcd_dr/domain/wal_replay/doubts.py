@@ -11,7 +11,7 @@ from etcd_dr.domain.wal_replay.screening import Screening
 from etcd_dr.hints import hint
 
 _MAX_LISTED_KEYS = 10
-_CHECK_KEYS = "The database was kept as it is. Check these keys after the recovery."
+_CHECK_KEYS = "The database is used as it is. After the recovery, check these keys, and write them again if necessary."
 
 
 def describe_unproven_damage(screening: Screening) -> Iterator[str]:

@@ -39,6 +39,7 @@ class WalReplay:
             replay has denied.
         version_risk: How the result may differ because another etcd version has replayed the WAL, or an empty string.
         doubts: A sentence for each kind of damage that the files can neither prove nor rule out.
+        doubtful_keys: The number of keys that may be damaged or missing according to `doubts`.
     """
 
     wal: WalPosition
@@ -54,6 +55,7 @@ class WalReplay:
     uncertain_writes: int = 0
     version_risk: str = ""
     doubts: tuple[str, ...] = ()
+    doubtful_keys: int = 0
 
     @property
     def warnings(self) -> tuple[str, ...]:

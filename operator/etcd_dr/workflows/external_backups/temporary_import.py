@@ -48,6 +48,7 @@ class ImportedBackup:
     resolved: ResolvedBackup
     keys: BackupKeys | None
     warnings: tuple[str, ...]
+    doubtful_keys: int
 
 
 def import_temporarily(
@@ -74,7 +75,9 @@ def import_temporarily(
             keys=keys,
         ).run()
     replay_warnings = describe_replay(backup.replay) if backup.replay is not None else ()
-    return ImportedBackup(outcome.snapshot, resolved, keys, (*resolved.warnings, *replay_warnings, *outcome.warnings))
+    warnings = (*resolved.warnings, *replay_warnings, *outcome.warnings)
+    doubtful_keys = backup.replay.doubtful_keys if backup.replay is not None else 0
+    return ImportedBackup(outcome.snapshot, resolved, keys, warnings, doubtful_keys)
 
 
 @dataclass(slots=True)

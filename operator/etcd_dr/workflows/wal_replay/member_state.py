@@ -126,6 +126,7 @@ class _StateBuilder:
             uncertain_writes=uncertain_writes,
             version_risk=version_risk,
             doubts=tuple(describe_unproven_damage(route.screening)),
+            doubtful_keys=len({*(value.key for value in route.screening.suspects), *route.screening.lost_keys}),
         )
         return MemberState(replay, path)
 

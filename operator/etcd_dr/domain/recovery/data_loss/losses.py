@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 
 from etcd_dr.domain.clock_skew import describe_future_time, is_in_future
@@ -58,6 +58,15 @@ def describe_loss(loss: Loss) -> str:
     numbers += [format_count(loss.keys, "key")] if loss.keys else []
     missing = [number for number in numbers if number not in loss.text]
     return f"{loss.label} (total: {', '.join(missing)})" if missing else loss.label
+
+
+def with_doubtful_keys(loss: Loss, members: Iterable[MemberAssessment]) -> Loss:
+    """Add the keys of these members whose damage can be neither proven nor ruled out."""
+    keys = [f"{format_count(m.doubtful_keys, 'key')} on {m.name}" for m in members if m.doubtful_keys]
+    if not keys:
+        return loss
+    additional = "" if loss == NO_LOSS else f". Additional loss: {loss.text}"
+    return Loss(text=f"unknown, because {' and '.join(keys)} may be damaged{additional}")
 
 
 def explain_unknown_age(assessment: Assessment, snapshot: Snapshot, snapshots: Sequence[Snapshot]) -> str:

@@ -190,10 +190,11 @@ def another_method_error(assessment: Assessment, restore: Candidate, *, command:
         next_step = hint(
             next_step, "To restore the snapshot and discard the newer data, run:", _with_data_loss(command)
         )
+    cause = "another recovery method loses less data"
+    if names := ", ".join(member.name for member in assessment.members if member.doubtful_keys):
+        cause = f"the data on {names} may be damaged, and you must decide whether to use it"
     return NothingPossible(
-        "the restore was not started, because another recovery method loses less data",
-        subject=assessment.cluster,
-        next_step=next_step,
+        f"the restore was not started, because {cause}", subject=assessment.cluster, next_step=next_step
     )
 
 

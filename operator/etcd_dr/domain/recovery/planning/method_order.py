@@ -107,7 +107,14 @@ def method_for_new_machines(
     """Return the recommended method if the user asks to replace machines, and not for a particular restore point."""
     if not assessment.new_machines or options.selector is not None or options.allow_data_loss:
         return None
-    return next((candidate for candidate in candidates if candidate.is_recommended), None)
+    method = next((candidate for candidate in candidates if candidate.is_recommended), None)
+    if (
+        method is not None
+        and method.method is RecoveryMethod.REBUILD
+        and assessment.member(method.target).doubtful_keys
+    ):
+        return None  # The user must review the two explanations.
+    return method
 
 
 def is_serving_without_data_loss(assessment: Assessment) -> bool:

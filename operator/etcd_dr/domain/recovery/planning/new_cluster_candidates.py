@@ -44,6 +44,7 @@ from etcd_dr.domain.recovery.data_loss.losses import (
     point_in_time_loss,
     restore_loss,
     restore_loss_after_data_loss,
+    with_doubtful_keys,
     with_missing_data,
 )
 from etcd_dr.domain.recovery.data_loss.rebuild_loss import rebuild_loss
@@ -301,7 +302,7 @@ def _candidate_from_member(
         summary=f"rebuild the cluster from the data of {member.name} ({revision}){suffix}",
         warnings=warnings,
         reasons=_flatten_nonempty(warnings, (origin,), reasons),
-        loss=loss,
+        loss=with_doubtful_keys(loss, [member]),
         expected_seconds=rules.estimate_seconds(
             situation, source_seconds=size / situation.rates.snapshot_bytes_per_second, plain_bytes=size
         ),

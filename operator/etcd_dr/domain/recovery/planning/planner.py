@@ -26,7 +26,7 @@ from etcd_dr.domain.recovery.candidate import (
     RecoveryMethod,
 )
 from etcd_dr.domain.recovery.data_loss.histories import describe_histories, diverged_members, existing_cluster_loss
-from etcd_dr.domain.recovery.data_loss.losses import describe_loss
+from etcd_dr.domain.recovery.data_loss.losses import describe_loss, with_doubtful_keys
 from etcd_dr.domain.recovery.data_loss.untested_etcd import unproven_damage
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin, extract_plan_facts
 from etcd_dr.domain.recovery.planning.distribution_steps import (
@@ -148,7 +148,9 @@ def _with_recommendation(candidate: Candidate, situation: RecoverySituation, *, 
 def _with_total_loss(candidate: Candidate, assessment: Assessment) -> Candidate:
     if candidate.method not in (RecoveryMethod.START, RecoveryMethod.REPAIR, RecoveryMethod.REPLACE):
         return candidate
-    return candidate.model_copy(update={"loss": existing_cluster_loss(candidate.loss, assessment)})
+    stopped = (member for member in assessment.members if member.verdict is MemberVerdict.DOWN)
+    loss = with_doubtful_keys(existing_cluster_loss(candidate.loss, assessment), stopped)
+    return candidate.model_copy(update={"loss": loss})
 
 
 def _recommend(
