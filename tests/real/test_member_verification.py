@@ -9,6 +9,7 @@ from random import Random
 
 import pytest
 
+from builders.command_line import CommandLine
 from builders.stopped_member import PAGE_BYTES, CountingReplayer, StoppedMember, encode, values_of
 from etcd_dr.boltdb.single_pages import read_metas
 from etcd_dr.domain.wal_replay.result import BaseState
@@ -203,6 +204,23 @@ def test_zeros_that_a_client_may_have_written_are_kept_and_named(member: Stopped
 
     assert (values_of(state)[b"/value"], state.replay.damage) == (SPARSE, "")
     assert " /value (revision 5)" in state.replay.doubts[0]
+
+
+def test_unattended_restore_rejects_a_data_directory_that_may_be_damaged(member: StoppedMember, tmp_path: Path) -> None:
+    requests = encode([*puts(range(3)), put(b"/value", SPARSE), create(b"/value", FILLED)])
+    member.apply(requests)
+    member.log(requests, purged=4)
+    files = {"snap/db": bytes(member.database)} | {f"wal/{name}": content for name, content in member.wal.items()}
+    for name, content in files.items():
+        path = tmp_path / "copy/member" / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(content)
+
+    result = CommandLine(tmp_path, {"HOME": str(tmp_path)})("restore", str(tmp_path / "copy"), "--yes")
+
+    assert result.status == 69
+    assert "/value (revision 5)" in result.err
+    assert "etcd-dr snapshot download" in result.err
 
 
 def test_flipped_bit_in_a_key_is_recovered(member: StoppedMember) -> None:

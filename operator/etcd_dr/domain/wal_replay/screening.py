@@ -120,7 +120,8 @@ class _Scan:
     def read(self, records: Iterable[tuple[bytes, memoryview]]) -> None:
         compacted = max(self._status.compact_revision, INITIAL_REVISION)
         expected = self._status.revision
-        for position, record in records:
+        for position, view in records:
+            record = bytes(view)  # Bytes are faster to slice and to search.
             revision = int.from_bytes(position[:8])
             if expected > revision and expected > compacted:
                 self._missing_revision = expected
@@ -128,7 +129,8 @@ class _Scan:
             if not record:  # A revision bump writes an empty record, and skips the revisions before it.
                 expected = 0
                 continue
-            expected = min(expected, revision - 1)
+            if revision <= expected:
+                expected = revision - 1
             key = parse_record_key(record)
             is_deletion = len(position) > _REVISION_KEY_BYTES
             request = self._unseen.pop(key, None)
@@ -137,7 +139,7 @@ class _Scan:
             if self._newest_put is None:
                 self._note_newest(KeyVersion.parse(record, deleted_at=revision if is_deletion else None))
             if not is_deletion and revision >= self._oldest_logged:
-                self._compare_value(key, revision, bytes(record), is_live=request is not None)
+                self._compare_value(key, revision, record, is_live=request is not None)
         if expected > compacted:
             self._missing_revision = expected
         if self._starts[:1] == [0]:
