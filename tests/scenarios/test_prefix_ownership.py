@@ -310,7 +310,7 @@ def test_requested_id_and_then_the_marker_select_one_of_two_clusters(env: FakeEn
     later = env.take_snapshot()
 
     assert explicit.source.observed.label == later.source.observed.label == "m3"
-    assert any("9999" in rejection.reason for rejection in later.choice.rejected)
+    assert any("9999" in warning for warning in later.warnings)
 
 
 def test_invalid_marker_blocks_snapshots_until_it_is_deleted(env: FakeEnvironment) -> None:

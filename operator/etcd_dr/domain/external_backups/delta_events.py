@@ -41,7 +41,7 @@ class _KeyValue(BaseModel):
     key: Annotated[_Base64, Field(min_length=1)]
     mod_revision: _Counter
     create_revision: _Counter = 0
-    version: _Counter = 0
+    key_version: _Counter = Field(default=0, alias="version")
     value: _Base64 = b""
     lease: Annotated[int, Field(ge=-(1 << 63), lt=1 << 63)] = 0
 
@@ -54,7 +54,7 @@ class _WatchEvent(BaseModel):
         kv = self.kv
         if self.type == _DELETE:
             return KeyVersion(kv.key, kv.mod_revision, None)
-        return KeyVersion(kv.key, kv.mod_revision, kv.value, kv.create_revision, kv.version, kv.lease)
+        return KeyVersion(kv.key, kv.mod_revision, kv.value, kv.create_revision, kv.key_version, kv.lease)
 
 
 class _TimedEvent(BaseModel):

@@ -17,7 +17,7 @@ from etcd_dr.workflows.snapshots.ancestry import NewDatabase
 
 
 @dataclass(frozen=True, slots=True)
-class SourceCluster:
+class ObservedCluster:
     """The selected cluster. `must_continue` is set if it was selected because it seems to continue that snapshot."""
 
     live: LiveCluster
@@ -36,20 +36,20 @@ class SourceCluster:
 
 def choose_source_cluster(
     observed: LiveCluster, archive: Archive, *, latest: Snapshot | None, endpoint: str | None, cluster_id: int | None
-) -> SourceCluster:
+) -> ObservedCluster:
     """Select the cluster of `endpoint`, the cluster with `cluster_id`, or the cluster of the store's `latest` snapshot.
 
     Raises ForeignCluster if the configured endpoints belong to several clusters and none of these selects one.
     """
     clusters = observed.clusters
     if len(clusters) < 2:
-        return SourceCluster(observed, clusters, _unlisted_warnings(clusters[0], endpoint) if clusters else ())
+        return ObservedCluster(observed, clusters, _unlisted_warnings(clusters[0], endpoint) if clusters else ())
     configured = observed.configured_clusters
     must_continue = None
     if endpoint is not None:
         selected = next((cluster for cluster in clusters if endpoint in cluster.endpoints), None)
         if selected is None:  # The endpoint did not respond, which the choice of the member reports.
-            return SourceCluster(observed, clusters)
+            return ObservedCluster(observed, clusters)
     elif len(configured) == 1:
         selected = configured[0]
     else:
@@ -63,7 +63,7 @@ def choose_source_cluster(
     warning = f"{describe_clusters(clusters)}. This snapshot contains only the data of {', '.join(selected.endpoints)}"
     if endpoint is None:
         warning = hint(f"{warning}.", resolve_hint(clusters))
-    return SourceCluster(observed.select(selected), clusters, (warning,), must_continue)
+    return ObservedCluster(observed.select(selected), clusters, (warning,), must_continue)
 
 
 def _unlisted_warnings(cluster: RespondingCluster, requested: str | None) -> tuple[str, ...]:

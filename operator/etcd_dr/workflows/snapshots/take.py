@@ -97,7 +97,7 @@ from etcd_dr.workflows.snapshots.expectations import find_expectations
 from etcd_dr.workflows.snapshots.key_files import try_key_files
 from etcd_dr.workflows.snapshots.original import is_original_running
 from etcd_dr.workflows.snapshots.reprovision_check import with_reprovision_check
-from etcd_dr.workflows.snapshots.source_cluster import SourceCluster, choose_source_cluster
+from etcd_dr.workflows.snapshots.source_cluster import ObservedCluster, choose_source_cluster
 from etcd_dr.workflows.snapshots.verify import VerifyDependencies
 
 RECOVERY_REASON = "recovery"
@@ -213,7 +213,7 @@ class _SnapshotRun:
     has_v2_keys: bool = False
     claim: PrefixClaim | None = None
     predecessors: Predecessors = field(init=False)
-    source_cluster: SourceCluster = field(init=False)
+    source_cluster: ObservedCluster = field(init=False)
     claim_warnings: tuple[str, ...] = ()
     observed_at: datetime = field(init=False)
     confirmed_at: datetime | None = None

@@ -27,7 +27,7 @@ from etcd_dr.errors import FileUnreadable, LocalStorageFull
 from etcd_dr.workflows.wal_replay.inputs import MemberFileAccess, OtherEvidence, ReplayDependencies, StoredBase
 from etcd_dr.workflows.wal_replay.replays import DISK_FULL_HINT, Replays, RouteResult
 from etcd_dr.workflows.wal_replay.routes import Route, RouteFinder
-from etcd_dr.workflows.wal_replay.verification import Verdict, Verifier
+from etcd_dr.workflows.wal_replay.verification import VerifiedRoute, Verifier
 
 __all__ = ["MemberFileAccess", "MemberState", "OtherEvidence", "ReplayDependencies", "StoredBase", "build_member_state"]
 
@@ -81,13 +81,13 @@ class _StateBuilder:
         result = self._continue_snapshot(result) or result
         return self._describe(result) if result is not None else self._describe_failure()
 
-    def _use_own_database(self) -> Verdict:
+    def _use_own_database(self) -> VerifiedRoute:
         if (route := self._routes.database) is not None and (verdict := self._verifier.verify(route)).result:
             return verdict
         route = self._routes.previous_transaction
         if route is not None and not (verdict := self._verifier.verify(route)).conflict:
             return verdict
-        return Verdict(None)
+        return VerifiedRoute(None)
 
     def _continue_snapshot(self, own: RouteResult | None) -> RouteResult | None:
         """Return the result of a stored snapshot, if one leads further than the member's own files."""

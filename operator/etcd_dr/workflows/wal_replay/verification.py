@@ -31,7 +31,7 @@ _KEEPS_LAST_DELETION = EtcdVersion(3, 5, 16)
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class VerifiedRoute:
     """`result` is the best data that the route or its check has yielded, or None if the base is damaged.
 
     If `conflict` is set, the WAL is from another history, and `result` is the base alone.
@@ -47,25 +47,25 @@ class Verifier:
     replays: Replays
     context: Context
 
-    def verify(self, route: Route) -> Verdict:
+    def verify(self, route: Route) -> VerifiedRoute:
         """Follow a route from one of the transactions of the member's database, and check the result."""
         lacks_writes = self.replays.lacks_writes(route)
         result = self.replays.follow(route)
         if result is not None and (checked := self._check_by_replay(result, lacks_writes=lacks_writes)) is not None:
-            return Verdict(self.repair(checked))
+            return VerifiedRoute(self.repair(checked))
         index = route.base.index
         problem = (
             f"it lacks writes that the WAL has up to index {index}" if lacks_writes else self._find_lost_end(route)
         )
         if not problem:
-            return Verdict(self.repair(result or RouteResult(route, route.base)))
+            return VerifiedRoute(self.repair(result or RouteResult(route, route.base)))
         if result is not None:
             result.discard()
         if not self._belongs_to_log(route):
             conflict = f"the WAL has other writes up to index {index} than the database"
-            return Verdict(RouteResult(replace(route, screening=Screening()), route.base), conflict)
+            return VerifiedRoute(RouteResult(replace(route, screening=Screening()), route.base), conflict)
         self.routes.report_damage(route.base.kind, problem)
-        return Verdict(None)
+        return VerifiedRoute(None)
 
     def repair(self, result: RouteResult) -> RouteResult:
         """Restore the suspect values of the result's base, and follow the route again."""
