@@ -136,6 +136,11 @@ def _drop_last_commit(disk: Disk, earlier: Sequence[Disk], random: Random) -> No
     disk[frame.name] = replace(disk[frame.name], data=disk[frame.name].data[: frame.end])
 
 
+def _drop_last_entries(disk: Disk, earlier: Sequence[Disk], random: Random) -> None:
+    frame = [frame for frame in iter_frames(disk) if frame.index][-30]
+    disk[frame.name] = replace(disk[frame.name], data=disk[frame.name].data[: frame.start])
+
+
 def _delete_wal(disk: Disk, earlier: Sequence[Disk], random: Random) -> None:
     for name in names_of(disk, ".wal"):
         del disk[name]
@@ -197,6 +202,7 @@ FAULTS: dict[str, Fault] = {
     # Only the fixed rounds use these faults.
     "db-zeroed-first-value": _zero_page_in_value(among_oldest=1),
     "wal-last-commit-lost": _drop_last_commit,
+    "wal-last-entries-lost": _drop_last_entries,
     "wal-zeroed-start": _zero_wal_start,
     "wal-deleted": _delete_wal,
 }

@@ -173,6 +173,24 @@ def test_counts_a_wal_with_a_damaged_start_toward_the_majority(
     assert not result.complaints
 
 
+@pytest.mark.suite("integration")
+@pytest.mark.parametrize(
+    ("wal_fault", "database_fault"),
+    [("wal-last-entries-lost", "db-zeroed-old-value"), ("wal-zeroed-start", "db-reverted")],
+    ids=["damaged value", "later writes"],
+)
+def test_combines_the_newest_database_with_the_wal_of_another_member(
+    recorded: RecordHistory, etcd_binaries: EtcdBinaries, wal_fault: str, database_fault: str
+) -> None:
+    faults = {"m1": ("db-deleted", wal_fault), "m2": (database_fault, "wal-deleted"), "m3": ("wiped",)}
+
+    result = play_round(recorded("leader-changes", etcd_binaries), Round(faults))
+
+    assert result.method is RecoveryMethod.REBUILD
+    assert result.outcome is not Outcome.WRONG_VALUE
+    assert not result.complaints
+
+
 @pytest.mark.suite("power-cuts")
 @pytest.mark.parametrize(("release", "history", "number"), GENERATED_ROUNDS)
 def test_generated_round(

@@ -204,6 +204,9 @@ class PlannedReplay(BaseModel):
     term: int
     index: int
     snapshot_id: str = Field(default="", description="the snapshot that replaces the member's database, if any")
+    wal_node: str = Field(
+        default="", description="the node whose WAL replaces the member's WAL, if any", exclude_if=lambda name: not name
+    )
 
 
 class FetchSurvivor(PlanStep):
@@ -226,8 +229,14 @@ class FetchSurvivor(PlanStep):
     fits_login: bool = PASSWORD_RESET_FIELD
     replay: PlannedReplay | None = Field(default=None, exclude_if=lambda value: value is None)
 
+    @property
+    def wal_node(self) -> str:
+        return self.replay.wal_node if self.replay is not None and self.replay.wal_node else self.node
+
     def placeholder_values(self) -> dict[str, Any]:
         files = "the database file on its node" if self.replay is None else "the database and the WAL on its node"
+        if self.wal_node != self.node:
+            files = f"the database on its node, and the WAL on {self.wal_node}"
         source = f"a snapshot from {self.endpoint}" if self.endpoint else files
         return super().placeholder_values() | {"source": source}
 

@@ -40,6 +40,7 @@ class WalReplay:
         version_risk: How the result may differ because another etcd version has replayed the WAL, or an empty string.
         doubts: A sentence for each kind of damage that the files can neither prove nor rule out.
         doubtful_keys: The number of keys that may be damaged or missing according to `doubts`.
+        wal_node: The node whose WAL was replayed instead of the member's own, if any. `wal` remains the member's own.
     """
 
     wal: WalPosition
@@ -56,6 +57,7 @@ class WalReplay:
     version_risk: str = ""
     doubts: tuple[str, ...] = ()
     doubtful_keys: int = 0
+    wal_node: str = ""
 
     @property
     def warnings(self) -> tuple[str, ...]:
@@ -77,9 +79,10 @@ class WalReplay:
     @property
     def origin(self) -> str:
         """A phrase such as "the database and 3 later revisions from the WAL"."""
+        wal = f"the WAL of {self.wal_node}" if self.wal_node else "the WAL"
         if self.base is BaseState.EMPTY:
-            return "the WAL alone"
+            return f"{wal} alone"
         base = f"{self.base.value} {self.snapshot_id}".strip()
         counts = ((self.repaired_values, "repaired value"), (self.added_revisions, "later revision"))
         additions = " and ".join(format_count(count, noun) for count, noun in counts if count)
-        return f"{base} and {additions} from the WAL" if additions else base
+        return f"{base} and {additions} from {wal}" if additions else base

@@ -24,7 +24,7 @@ def fetch_survivor(step: FetchSurvivor, execution: RecoveryExecution) -> StepFac
         save_talos_file(execution, step.node, DATABASE_FILE, path, total_bytes=planned_source_bytes(execution))
 
     def read_files(path: Path) -> StepFacts:
-        with closing(talos_access(execution.ports).fleet.open(step.node)) as node:
+        with closing(talos_access(execution.ports).fleet.open(step.wal_node)) as node:
             open_files = partial(
                 TalosMemberFiles,
                 node,

@@ -438,7 +438,10 @@ def add_fetch_step(plan: StepList, spec: NewClusterSpec) -> None:
         replay = survivor.replay
         if replay is not None and replay.status is not None and not replay.is_database_alone:
             fields["replay"] = steps.PlannedReplay(
-                term=replay.applied_term, index=replay.applied_index, snapshot_id=replay.snapshot_id
+                term=replay.applied_term,
+                index=replay.applied_index,
+                snapshot_id=replay.snapshot_id,
+                wal_node=replay.wal_node,
             )
         plan.add(steps.FetchSurvivor, member=survivor.name, node=survivor.node, endpoint=endpoint, **fields)
         return

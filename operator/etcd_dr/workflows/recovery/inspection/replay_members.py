@@ -4,6 +4,7 @@
 2. Sample the results, to tell whether they share a history with each other and with the store.
 3. If quorum is lost, repeat both steps for the member whose last entries an election would commit.
 4. Compare the results record by record (`compare_members.py`).
+5. If the newest database has lost its WAL, try the WALs of the other members, and repeat the comparison.
 
 The copies are deleted afterward. The recovery reads the files of the chosen member again.
 """
@@ -30,6 +31,7 @@ from etcd_dr.domain.recovery.assessment import (
 from etcd_dr.domain.recovery.data_loss.later_writes import was_taken_from
 from etcd_dr.domain.recovery.inspection.assessor import assess
 from etcd_dr.domain.recovery.inspection.log_election import find_electable_log
+from etcd_dr.domain.recovery.inspection.peer_logs import find_substitute_logs, is_improvement
 from etcd_dr.domain.recovery.inspection.shared_history import plan_record_reads
 from etcd_dr.domain.recovery.record_samples import RecordSample
 from etcd_dr.domain.wal_replay.raft_log import EntryId
@@ -103,11 +105,25 @@ class MemberReplayer:
                     copies[member.node] = path
                     result = self._sample(replays | {member.node: replay}, inputs, copies, stack)
 
-            inputs = result.apply(inputs)
-            assessment = assess(inputs)
-            if members := _members_to_compare(assessment) or _copied_members_to_start(assessment, copies):
-                result = replace(result, comparison=self.comparer.compare(inputs, members, copies=copies))
+            sampled = assess(result.apply(inputs))
+            result = self._compare(result, inputs, copies)
+
+            for member, peer in find_substitute_logs(sampled, have_different_records=bool(result.comparison.members)):
+                original = next((m for m in assessment.members_to_replay if m.node == member.node), member)
+                replay, path = self._try_to_build(original, inputs, sampled, stack, wal_of=peer)
+                if path is not None and replay.value and member.replay and is_improvement(replay.value, member.replay):
+                    copies[member.node] = path
+                    combined = ProbeResult(replace(replay.value, wal=member.replay.wal, wal_node=peer.node))
+                    result = self._sample({**result.replays, member.node: combined}, inputs, copies, stack)
+                    return self._compare(result, inputs, copies)
             return result
+
+    def _compare(self, result: ReplayedMembers, inputs: AssessmentInput, copies: dict[str, Path]) -> ReplayedMembers:
+        inputs = result.apply(inputs)
+        assessment = assess(inputs)
+        if members := _members_to_compare(assessment) or _copied_members_to_start(assessment, copies):
+            return replace(result, comparison=self.comparer.compare(inputs, members, copies=copies))
+        return result
 
     def _sample(
         self,
@@ -149,9 +165,10 @@ class MemberReplayer:
         stack: ExitStack,
         *,
         committed: Sequence[EntryId] = (),
+        wal_of: MemberAssessment | None = None,
     ) -> tuple[ProbeResult[WalReplay], Path | None]:
         try:
-            state = self._build_state(member, inputs, assessment, stack, committed)
+            state = self._build_state(member, inputs, assessment, stack, committed=committed, wal_of=wal_of or member)
         except Cancelled:
             raise
         except EtcdDrError as error:
@@ -164,7 +181,9 @@ class MemberReplayer:
         inputs: AssessmentInput,
         assessment: Assessment,
         stack: ExitStack,
+        *,
         committed: Sequence[EntryId],
+        wal_of: MemberAssessment,
     ) -> MemberState:
         comparer = self.comparer
         context = comparer.context
@@ -178,7 +197,7 @@ class MemberReplayer:
                 node.read_database(context.track_writes(file.write), deadline=deadline)
 
         files = node_member_files(
-            partial(node.member_files, deadline=WAL_TIMEOUT_SECONDS),
+            partial(comparer.node_of(wal_of).member_files, deadline=WAL_TIMEOUT_SECONDS),
             None if size_bytes is None else lambda path: repeat_if_dropped(partial(copy_database, path)),
             version=member.version,
         )
@@ -188,7 +207,7 @@ class MemberReplayer:
             bases = stored_bases(
                 inputs.snapshots, comparer.archive, decoder=comparer.decoder, is_same_history=is_same_history
             )
-        evidence = OtherEvidence(peers=assessment.peer_logs(member), committed=committed, snapshots=bases)
+        evidence = OtherEvidence(peers=assessment.peer_logs(wal_of), committed=committed, snapshots=bases)
         expected_bytes = (size_bytes or 0) + comparer.reserve_bytes(inputs)
         directory = stack.enter_context(self.dependencies.directories.open(expected_bytes=expected_bytes))
         return build_member_state(files, evidence, directory=directory, dependencies=self.dependencies)

@@ -430,7 +430,7 @@ def _read_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path
 
 
 def _replay_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path) -> StepFacts:
-    open_files = partial(execution.node(step.node).member_files, deadline=WAL_TIMEOUT_SECONDS)
+    open_files = partial(execution.node(step.wal_node).member_files, deadline=WAL_TIMEOUT_SECONDS)
     files = node_member_files(open_files, partial(_copy_database, step, execution), version=planned_version(execution))
     return save_member_state(step, execution, files, path)
 

@@ -41,6 +41,8 @@ def save_member_state(
         planned_revision = (source.revision or 0) if source is not None else 0
         if state.path is None or replay.status is None or replay.status.current_revision < planned_revision:
             raise _incomplete_state_error(step, replay, planned_revision)
+        if step.wal_node != step.node and replay.is_database_alone:  # It lacks the values that the plan restores.
+            raise _incomplete_state_error(step, replay, planned_revision)
         state.path.rename(path)
     finally:
         execution.workspace.discard(directory)
