@@ -11,7 +11,6 @@ import pytest
 from builders.torn_database import zero_newest_root_page
 from etcd_dr.domain.protobuf import encode_field
 from etcd_dr.domain.write_ahead_log import ENTRY_RECORD, encode_wal_record, iter_wal_records, locate_fields
-from etcd_dr.errors import CheckFailed
 from real.peers.local_cluster import LocalCluster
 from real.recovery_driver import RecoveryDriver, database_of, fill_and_commit
 
@@ -78,21 +77,13 @@ def log_as_unknown_request(data_dir: Path, key: bytes) -> None:
             file.write(frame)
 
 
-def test_intact_member_with_an_unknown_request_is_discarded_only_with_consent(driver: RecoveryDriver) -> None:
+def test_intact_member_with_an_unknown_request_is_started(driver: RecoveryDriver) -> None:
     log_as_unknown_request(driver.data_dir("m1"), b"/registry/pods/00029")
-    database = database_of(driver).read_bytes()
 
-    rebuild = driver.cli("recover", "run", "--plan", driver.plan(), "--yes")
-    restore = driver.cli("restore", "--allow-version-mismatch", "--allow-data-loss", "--yes")
+    result = driver.cli("restore", "--yes")
 
-    for refused in (rebuild, restore):
-        assert refused.status == CheckFailed.exit_status, refused.err
-        assert "--ignore-check etcd.untested" in refused.err
-
-    driver.recover("--ignore-check", "etcd.untested")
-
-    [old_data] = driver.set_aside_directories("m1")
-    assert (old_data / "member/snap/db").read_bytes() == database
+    assert result.status == 0, result.err
+    assert not driver.set_aside_directories("m1")
 
 
 def test_torn_database_is_rebuilt_without_a_flag_and_with_an_unknown_loss(driver: RecoveryDriver) -> None:
