@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import pairwise
@@ -80,11 +80,7 @@ class Remains:
             for buckets in _select_intact(transactions, copies):
                 state = state_of(buckets)
                 if (position := history.load.find(state)) is not None:
-                    bases.append(
-                        _find_credible_base(
-                            history, Base(position, _applied_index(buckets), name), buckets, transactions.values()
-                        )
-                    )
+                    bases.append(Base(position, _applied_index(buckets), name))
                     if disk[DATABASE] == copies[-1]:
                         stored_revision = max(stored_revision, state.revision)
         last_indexes = sorted(max(member_indexes, default=0) for member_indexes in indexes.values())
@@ -106,19 +102,6 @@ class Remains:
             replayed = (position for position, later in enumerate(record) if 0 < later.index <= index)
             reached = max(reached, base.position, *replayed)
         return reached
-
-
-def _find_credible_base(history: History, base: Base, intact: _Buckets, transactions: Iterable[_Buckets]) -> Base:
-    """Return an earlier state if a later transaction has the same keys, but an old page of leases.
-
-    Revoking the missing leases would have had the same result, so only a WAL shows that the transaction is torn.
-    """
-    for later in transactions:
-        if _applied_index(later) > base.index and later[b"key"] == intact[b"key"]:
-            position = history.load.find(state_of(later))
-            if position is not None and position < base.position:
-                return Base(position, history.load.record[position].index, base.member)
-    return base
 
 
 def _is_unchanged(frame: Frame, original: Disk, damaged: Disk) -> bool:

@@ -26,6 +26,7 @@ from etcd_dr.workflows.wal_replay.replays import Replays, RouteResult
 from etcd_dr.workflows.wal_replay.routes import Route, RouteFinder
 from etcd_dr.workflows.wal_replay.value_repair import repair_values
 
+_RESTORED_TERM = 1
 _KEEPS_LAST_DELETION = EtcdVersion(3, 5, 16)
 """Since this version, a compaction keeps a tombstone at the compacted revision."""
 
@@ -49,6 +50,9 @@ class Verifier:
 
     def verify(self, route: Route) -> VerifiedRoute:
         """Follow a route from one of the transactions of the member's database, and check the result."""
+        if self._is_behind_previous_transaction(route):
+            self.routes.report_damage(route.base.kind, "its last transaction has an older index than the previous one")
+            return VerifiedRoute(None)
         lacks_writes = self.replays.lacks_writes(route)
         result = self.replays.follow(route)
         if result is not None and (checked := self._check_by_replay(result, lacks_writes=lacks_writes)) is not None:
@@ -84,6 +88,16 @@ class Verifier:
         status = self.routes.examine(path).intact_status
         route = replace(route, base=replace(base, status=status, repaired_values=len(restored)))
         return self.replays.follow(route) or RouteResult(route, route.base)
+
+    def _is_behind_previous_transaction(self, route: Route) -> bool:
+        """Return whether an old root page hides entries that the WAL cannot replace. Only a restore resets the index."""
+        base = route.base
+        term = base.status.term if base.status is not None else None
+        if base.kind is not BaseState.DATABASE or route.section is not None or (term or 0) <= _RESTORED_TERM:
+            return False
+        header = self.routes.peek_previous_transaction()
+        is_ahead = header is not None and (header.consistent_index or 0) > base.index
+        return is_ahead and self.routes.previous_transaction is not None
 
     def _belongs_to_log(self, route: Route) -> bool:
         if route.screening.is_related or _lacks_current_record(route):
