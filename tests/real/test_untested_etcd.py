@@ -11,6 +11,7 @@ import pytest
 from builders.torn_database import zero_newest_root_page
 from etcd_dr.domain.protobuf import encode_field
 from etcd_dr.domain.write_ahead_log import ENTRY_RECORD, encode_wal_record, iter_wal_records, locate_fields
+from etcd_dr.errors import CheckFailed
 from real.peers.local_cluster import LocalCluster
 from real.recovery_driver import RecoveryDriver, database_of, fill_and_commit
 
@@ -84,6 +85,24 @@ def test_intact_member_with_an_unknown_request_is_started(driver: RecoveryDriver
 
     assert result.status == 0, result.err
     assert not driver.set_aside_directories("m1")
+
+
+def test_member_in_an_unknown_format_is_discarded_only_with_consent(driver: RecoveryDriver) -> None:
+    [wal] = driver.data_dir("m1").glob("member/wal/*.wal")
+    wal.write_bytes(b"another format" * 100)
+    revision = (15).to_bytes(8)
+    database = database_of(driver).read_bytes().replace(revision + b"_", revision + b"+")
+    database_of(driver).write_bytes(database)
+    restore = ("restore", "--allow-version-mismatch", "--allow-data-loss", "--yes")
+
+    refused = driver.cli(*restore)
+    accepted = driver.cli(*restore, "--ignore-check", "etcd.untested")
+
+    assert refused.status == CheckFailed.exit_status, refused.err
+    assert "--ignore-check etcd.untested" in refused.err
+    assert accepted.status == 0, accepted.err
+    [old_data] = driver.set_aside_directories("m1")
+    assert (old_data / "member/snap/db").read_bytes() == database
 
 
 def test_torn_database_is_rebuilt_without_a_flag_and_with_an_unknown_loss(driver: RecoveryDriver) -> None:
