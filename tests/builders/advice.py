@@ -161,6 +161,8 @@ def _parse(arguments: Sequence[str]) -> tuple[str, dict[str, Any]]:
         if context.args or context._protected_args:
             raise click.UsageError("no such subcommand")
         values = call.options.specified()
+        if name == "snapshot save" and context.params.get("file"):  # A file is never encrypted.
+            values = {**values, **dict.fromkeys(_RECIPIENTS)}
         selection = context.params.get("snapshot") or ""
         return name, {**values, "store": selection} if {"/", "."} & set(
             selection

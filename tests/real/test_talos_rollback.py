@@ -177,4 +177,7 @@ def test_node_that_rejoins_the_old_cluster_after_a_failed_wipe_is_wiped_again(ta
     site.assert_serves(b"/kept", members=3)
     assert {simulator.get(b"/kept", machine=machine) for machine in simulator.machines} == {SAVED_VALUE}
     assert "later writes were discarded too" in result.out
-    assert any(b"between the attempts" in path.read_bytes() for path in site.state.rglob("*") if path.is_file())
+    values = []
+    for copy in site.state.rglob("*.age"):
+        values.append(site.cli("keys", "get", "/kept", "--from", copy, "--identity", site.key).out.strip())
+    assert "/kept\nwritten between the attempts" in values

@@ -196,3 +196,4 @@ def test_save_to_a_file_gets_no_recipient(options: dict[str, object]) -> None:
     assert "--recipient" not in completer.complete_command("etcd-dr snapshot save before.db")
     assert "--recipient" in completer.complete_command("etcd-dr snapshot save --endpoint URL")
     assert "--recipient" not in completer.complete_command("etcd-dr snapshot save --endpoint URL cluster-1.db")
+    assert "--recipient" not in completer.complete_command("etcd-dr snapshot save --store DIR ./surviving.db")

@@ -14,6 +14,7 @@ import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache
+from itertools import takewhile
 from typing import Any
 
 from etcd_dr.cli.command_table import COMMANDS, RUNNABLE_COMMANDS, Uses
@@ -131,8 +132,7 @@ class HintCompleter:
         excluded = set(args)
         if "--plan" in args:
             excluded.add("--new-node")  # The plan specifies its machines.
-        operands = args[2:] if args[:1] == ["--endpoint"] else args
-        saves_file = name == "snapshot save" and bool(operands) and not operands[0].startswith(("-", "&", ";"))
+        saves_file = name == "snapshot save" and _has_file_operand(args)
         if saves_file:
             excluded |= _ENCRYPTION_FLAGS  # The file is never encrypted.
         missing = [option for option in self._options_for(name) if option.split()[0] not in excluded]
@@ -218,3 +218,9 @@ def _file_placeholder(match: re.Match[str]) -> str:
 
 def _format_option(name: str, value: object) -> str:
     return f"--{name.replace('_', '-')} {shlex.quote(str(value))}"
+
+
+def _has_file_operand(args: Sequence[str]) -> bool:
+    """The file follows the options if the command selects an endpoint, or if it has been completed before."""
+    own_args = list(takewhile(lambda arg: arg not in ("&&", ";"), args))
+    return bool(own_args) and (not own_args[0].startswith("-") or any(arg.endswith(".db") for arg in own_args))
