@@ -223,4 +223,6 @@ def _format_option(name: str, value: object) -> str:
 def _has_file_operand(args: Sequence[str]) -> bool:
     """The file follows the options if the command selects an endpoint, or if it has been completed before."""
     own_args = list(takewhile(lambda arg: arg not in ("&&", ";"), args))
-    return bool(own_args) and (not own_args[0].startswith("-") or any(arg.endswith(".db") for arg in own_args))
+    return bool(own_args) and (
+        not own_args[0].startswith("-") or any(arg.endswith((".db", "-FILE")) for arg in own_args)
+    )

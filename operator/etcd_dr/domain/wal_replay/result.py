@@ -25,7 +25,7 @@ class WalReplay:
 
     Attributes:
         wal: How far the readable entries of the WAL reach. Its `problem` is set if later entries may be missing.
-        status: The verified result, or None if no complete state can be built. Its applied index and term are those of
+        status: The verified result, or None if no complete state can be built. Its applied index and term refer to
             the last entry that it includes.
         applied_term: The term of that entry, which the database of etcd 3.4 does not record. It is 0 if unknown.
         base: The state from which the result was built.
@@ -38,7 +38,7 @@ class WalReplay:
         uncertain_writes: An upper bound on the replayed writes that the member may have accepted, but the etcd of the
             replay has denied.
         version_risk: How the result may differ because another etcd version has replayed the WAL, or an empty string.
-        doubts: A sentence for each kind of damage that the files can neither prove nor rule out.
+        doubts: A sentence for each kind of damage that the files can neither confirm nor rule out.
         doubtful_keys: The number of keys that may be damaged or missing according to `doubts`.
         wal_node: The node whose WAL was replayed instead of the member's own, if any. `wal` remains the member's own.
     """

@@ -9,6 +9,7 @@ from etcd_dr.domain.members.identity import RespondingCluster
 from etcd_dr.domain.members.several_clusters import describe_clusters, resolve_hint, save_command
 from etcd_dr.domain.snapshots.cluster_choice import find_stored_cluster, several_clusters_error
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.errors import ForeignCluster
 from etcd_dr.hints import hint
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.clusters import read_marker
@@ -39,11 +40,22 @@ def choose_source_cluster(
 ) -> ObservedCluster:
     """Select the cluster of `endpoint`, the cluster with `cluster_id`, or the cluster of the store's `latest` snapshot.
 
-    Raises ForeignCluster if the configured endpoints belong to several clusters and none of these selects one.
+    Raises ForeignCluster if the configured endpoints may belong to several clusters and none of these selects one.
     """
     clusters = observed.clusters
     if len(clusters) < 2:
-        return ObservedCluster(observed, clusters, _unlisted_warnings(clusters[0], endpoint) if clusters else ())
+        warnings = _unlisted_warnings(clusters[0], endpoint) if clusters else ()
+        if warnings and latest is None and cluster_id is None:  # No earlier snapshot can confirm the choice.
+            raise ForeignCluster(
+                "cannot determine which cluster to save, because the endpoints may belong to two clusters",
+                subject=archive.cluster,
+                next_step=hint(
+                    *warnings,
+                    "To save the cluster that has quorum, run:",
+                    save_command(clusters[0].newest.endpoint, "OTHER-FILE"),
+                ),
+            )
+        return ObservedCluster(observed, clusters, warnings)
     configured = observed.configured_clusters
     must_continue = None
     if endpoint is not None:
@@ -72,7 +84,7 @@ def _unlisted_warnings(cluster: RespondingCluster, requested: str | None) -> tup
     return tuple(
         hint(
             f"{endpoint} is not in the cluster's member list. The member was removed, or it belongs to another cluster "
-            "whose data is not in this snapshot. Save its data too:",
+            "with other data. Save its data separately:",
             save_command(endpoint, "NEW-FILE"),
         )
         for endpoint in cluster.unlisted

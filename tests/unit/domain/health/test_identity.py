@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -17,6 +18,8 @@ from etcd_dr.domain.members.identity import (
     pairs_to_recheck,
     revision_to_hash,
 )
+from etcd_dr.errors import ForeignCluster
+from etcd_dr.workflows.snapshots.source_cluster import choose_source_cluster
 
 
 def reading(
@@ -151,6 +154,22 @@ def test_only_equal_hashes_confirm_a_removal(hashes: list[int], removed: set[str
 
     assert cluster.unlisted == ("b",)
     assert cluster.removed == removed
+
+
+def test_first_snapshot_requires_an_endpoint_unless_a_removal_is_confirmed() -> None:
+    def choose(hashes, *, latest=None, endpoint=None):
+        observed = SimpleNamespace(clusters=identify_clusters([A, STALE], [recheck(A, STALE, hashes=hashes)]))
+        archive = SimpleNamespace(cluster="prod")
+        return choose_source_cluster(observed, archive, latest=latest, endpoint=endpoint, cluster_id=None)
+
+    with pytest.raises(ForeignCluster) as refusal:
+        choose([])
+
+    assert "--endpoint a " in refusal.value.next_step
+    assert "--endpoint b " in refusal.value.next_step
+    assert not choose([5, 5]).warnings
+    assert not choose([], endpoint="a").warnings
+    assert choose([], latest=object()).warnings
 
 
 def test_hashes_only_small_databases_that_are_still_in_doubt() -> None:
