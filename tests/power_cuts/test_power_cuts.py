@@ -141,6 +141,17 @@ def test_does_not_start_a_member_whose_damaged_value_predates_the_wal(
 
 
 @pytest.mark.suite("integration")
+def test_restores_a_value_that_predates_the_wal_from_a_snapshot(
+    recorded: RecordHistory, etcd_binaries: EtcdBinaries
+) -> None:
+    choices = Round({"m1": ("db-zeroed-first-value", "wal-deleted")}, has_snapshot=True, ending=Ending.STOPPED)
+
+    result = play_round(recorded("restored", etcd_binaries), choices)
+
+    assert result == RoundResult(Outcome.NO_LOSS, RecoveryMethod.REBUILD)
+
+
+@pytest.mark.suite("integration")
 def test_rebuild_keeps_the_entries_that_an_election_would_commit(
     recorded: RecordHistory, etcd_binaries: EtcdBinaries
 ) -> None:

@@ -203,7 +203,7 @@ class PlannedReplay(BaseModel):
 
     term: int
     index: int
-    snapshot_id: str = Field(default="", description="the snapshot that replaces the member's database, if any")
+    snapshot_id: str = Field(default="", description="the snapshot that replaces or repairs the database, if any")
     wal_node: str = Field(
         default="", description="the node whose WAL replaces the member's WAL, if any", exclude_if=lambda name: not name
     )

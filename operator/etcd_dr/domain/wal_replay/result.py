@@ -29,12 +29,13 @@ class WalReplay:
             the last entry that it includes.
         applied_term: The term of that entry, which the database of etcd 3.4 does not record. It is 0 if unknown.
         base: The state from which the result was built.
-        snapshot_id: The stored snapshot that served as the base, if any.
+        snapshot_id: The stored snapshot that served as the base or supplied `snapshot_values`, if any.
         added_revisions: The number of revisions that the WAL has added to the base.
         damage: Why the last transaction of the member's database is unusable, or an empty string.
         obstacle: Why the WAL was not replayed to its end, or an empty string.
         can_be_retried: Whether the obstacle is on this machine, such as a missing program or key, and not in the files.
         repaired_values: The number of damaged values in the base that were restored from the WAL.
+        snapshot_values: The number of damaged values in the base that were restored from the snapshot.
         uncertain_writes: An upper bound on the replayed writes that the member may have accepted, but the etcd of the
             replay has denied.
         version_risk: How the result may differ because another etcd version has replayed the WAL, or an empty string.
@@ -53,6 +54,7 @@ class WalReplay:
     obstacle: str = ""
     can_be_retried: bool = False
     repaired_values: int = 0
+    snapshot_values: int = 0
     uncertain_writes: int = 0
     version_risk: str = ""
     doubts: tuple[str, ...] = ()
@@ -74,7 +76,8 @@ class WalReplay:
 
     @property
     def is_database_alone(self) -> bool:
-        return self.base is BaseState.DATABASE and not self.added_revisions and not self.repaired_values
+        is_changed = self.added_revisions or self.repaired_values or self.snapshot_values
+        return self.base is BaseState.DATABASE and not is_changed
 
     @property
     def origin(self) -> str:
@@ -83,6 +86,9 @@ class WalReplay:
         if self.base is BaseState.EMPTY:
             return f"{wal} alone"
         base = f"{self.base.value} {self.snapshot_id}".strip()
+        if self.snapshot_values:
+            values = format_count(self.snapshot_values, "value")
+            base = f"{self.base.value} with {values} from snapshot {self.snapshot_id}"
         counts = ((self.repaired_values, "repaired value"), (self.added_revisions, "later revision"))
         additions = " and ".join(format_count(count, noun) for count, noun in counts if count)
         return f"{base} and {additions} from {wal}" if additions else base

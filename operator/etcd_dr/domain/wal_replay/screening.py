@@ -48,6 +48,7 @@ class Screening:
         missing_revision: A revision after the last compaction that has no record, or 0.
         unlogged_revision: The newest revision with a value that is in no request, or 0.
         suspects: The values that are probably damaged, newest first.
+        sparse_positions: The positions of the records that have a sector's worth of zeros, which may be damage.
         odd_keys: The keys whose value or existence is not what their requests suggest. Failed requests cause this too.
         lost_keys: The keys among them that do not exist, although nothing shows why etcd would have rejected their put.
         has_odd_leases: Whether the leases are not what their requests suggest.
@@ -60,6 +61,7 @@ class Screening:
     missing_revision: int = 0
     unlogged_revision: int = 0
     suspects: tuple[SuspectValue, ...] = ()
+    sparse_positions: frozenset[bytes] = frozenset()
     odd_keys: frozenset[bytes] = frozenset()
     lost_keys: tuple[bytes, ...] = ()
     has_odd_leases: bool = False
@@ -110,6 +112,7 @@ class _Scan:
         self._newest_put: KeyVersion | None = None
         self._has_logged_value = False
         self._odd_keys: set[bytes] = set()
+        self._sparse_positions: set[bytes] = set()
         self._suspects: dict[tuple[bytes, int], SuspectValue] = {}
         self._newer_anchor = _Anchor(status.current_revision, applied_index) if self._last_section else None
         self._unlogged: list[SuspectValue] = []
@@ -131,6 +134,8 @@ class _Scan:
                 continue
             if revision <= expected:
                 expected = revision - 1
+            if ZERO_SECTOR in record:
+                self._sparse_positions.add(bytes(position))
             key = parse_record_key(record)
             is_deletion = len(position) > _REVISION_KEY_BYTES
             request = self._unseen.pop(key, None)
@@ -230,6 +235,7 @@ class _Scan:
         return Screening(
             unlogged_revision=self._unlogged_revision,
             suspects=tuple(sorted(self._suspects.values(), key=lambda suspect: -suspect.revision)),
+            sparse_positions=frozenset(self._sparse_positions),
             odd_keys=frozenset({*self._odd_keys, *absent, *(key for key, _ in self._suspects)}),
             lost_keys=() if can_be_rejected else tuple(lost_keys),
             has_odd_leases=any(

@@ -67,6 +67,11 @@ class RecordedBatch:
     last_change: str | None = None
     current_at: datetime | None = None
 
+    @property
+    def is_lagging(self) -> bool:
+        """Whether the last confirmation is older than the previous batch. A busy recorder confirms each batch late."""
+        return self.current_at is not None and self.since - self.current_at > self.until - self.since
+
 
 def store_segment(
     archive: Archive,
@@ -215,6 +220,7 @@ class RecordingWriter:
         self.is_finished = False
         self.is_lost = False
         self.last_revision = 0
+        self._lagging_until: datetime | None = None
 
     @property
     def pending_bytes(self) -> int:
@@ -236,7 +242,9 @@ class RecordingWriter:
 
     def add(self, batch: RecordedBatch) -> None:
         """Append a batch to the buffer. If the disk is full, raise LocalStorageFull without adding it."""
-        group = self._group_for(batch)
+        # A merged segment keeps only its last confirmation, which would hide a lag and the catch-up that ends it.
+        is_alone = batch.is_lagging or batch.since == self._lagging_until
+        group = self._group_for(batch, is_alone=is_alone)
         try:
             group.file.append(batch.payload)
         except EtcdDrError:
@@ -247,6 +255,9 @@ class RecordingWriter:
         with self._lock:
             group.batches.append(_BufferedBatch(replace(batch, payload=b""), group.size_bytes, len(batch.payload)))
             self.last_revision = batch.last
+            group.is_complete |= is_alone
+        if batch.is_lagging:
+            self._lagging_until = batch.until
 
     def set_base(self, base_snapshot_id: SnapshotId, *, previous: PreviousSegment | None) -> None:
         with self._lock:
@@ -360,7 +371,7 @@ class RecordingWriter:
             )
         return payload
 
-    def _group_for(self, batch: RecordedBatch) -> _BatchGroup:
+    def _group_for(self, batch: RecordedBatch, *, is_alone: bool) -> _BatchGroup:
         with self._lock:
             group = self._groups[-1] if self._groups else None
             if group is not None and not group.is_complete:
@@ -368,7 +379,8 @@ class RecordingWriter:
                 last = group.batches[-1].metadata
                 is_large = group.size_bytes + len(batch.payload) > MAX_MERGED_BYTES
                 # Never merge across a gap in time, because the segment names must show the gap.
-                if batch.until - first.since < MAX_MERGED_DURATION and not is_large and batch.since == last.until:
+                is_adjacent = batch.since == last.until and not is_alone
+                if batch.until - first.since < MAX_MERGED_DURATION and not is_large and is_adjacent:
                     return group
                 group.is_complete = True
         cleanup = ExitStack()

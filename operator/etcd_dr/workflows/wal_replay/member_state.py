@@ -79,7 +79,9 @@ class _StateBuilder:
         if result is None and (empty := self._routes.empty) is not None:
             result = self._replays.follow(empty)
         result = self._continue_snapshot(result) or result
-        return self._describe(result) if result is not None else self._describe_failure()
+        if result is None:
+            return self._describe_failure()
+        return self._describe(self._verifier.repair_from_snapshot(result))
 
     def _use_own_database(self) -> VerifiedRoute:
         if (route := self._routes.database) is not None and (verdict := self._verifier.verify(route)).result:
@@ -123,6 +125,7 @@ class _StateBuilder:
             obstacle=obstacle if wal.writes_after(state.index) else "",
             can_be_retried=self._replays.can_be_retried,
             repaired_values=route.base.repaired_values,
+            snapshot_values=route.base.snapshot_values,
             uncertain_writes=uncertain_writes,
             version_risk=version_risk,
             doubts=tuple(describe_unproven_damage(route.screening)),

@@ -6,7 +6,7 @@ import mmap
 import os
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import chain, count, islice
@@ -47,6 +47,7 @@ class Base:
     transaction: Transaction | None = None
     snapshot_id: str = ""
     repaired_values: int = 0
+    snapshot_values: int = 0
 
     @property
     def index(self) -> int:
@@ -205,6 +206,24 @@ class RouteFinder:
             if route is not None and route.section is not None and is_continued:
                 yield route
             path.unlink(missing_ok=True)
+
+    @contextmanager
+    def nearest_snapshot(self, index: int) -> Iterator[tuple[str, Path] | None]:
+        """Yield the ID and the file of the last snapshot up to an index, or None if there is no readable one."""
+        snapshots = self._evidence.snapshots
+        snapshot = next((s for s in snapshots if s.applied_index <= index), next(iter(snapshots), None))
+        path = self._directory / f"stored-{next(self._download_numbers)}.db"
+        is_intact = False
+        try:
+            if snapshot is not None:
+                snapshot.download(path)
+                is_intact = self.examine(path).intact_status is not None
+        except Cancelled:
+            raise
+        except EtcdDrError:
+            pass  # Zeros alone are no sign of damage, so the database is kept.
+        yield (snapshot.id, path) if snapshot is not None and is_intact else None
+        path.unlink(missing_ok=True)
 
     # The entries of a route
 

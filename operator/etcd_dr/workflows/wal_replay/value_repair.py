@@ -92,13 +92,19 @@ def _iter_logged_values(entries: Iterable[RaftEntry]) -> Iterator[tuple[int, byt
                 yield entry.index, put.key, data[put.value_offset : put.value_offset + put.size_bytes]
 
 
+def compare_sectors(descriptor: int, offset: int, original: bytes) -> tuple[bytes, bytes, list[slice]]:
+    """Return the sectors of a file as they are, as they would be with `original` at `offset`, and where they differ."""
+    skipped = offset % SECTOR_BYTES
+    size_bytes = -(-(skipped + len(original)) // SECTOR_BYTES) * SECTOR_BYTES
+    actual = os.pread(descriptor, size_bytes, offset - skipped)
+    expected = actual[:skipped] + original + actual[skipped + len(original) :]
+    sectors = (slice(start, start + SECTOR_BYTES) for start in range(0, size_bytes, SECTOR_BYTES))
+    return actual, expected, [sector for sector in sectors if actual[sector] != expected[sector]]
+
+
 def _compare(descriptor: int, value: _StoredValue, logged: bytes, *, has_users: bool) -> None:
     skipped = value.file_offset % SECTOR_BYTES
-    size_bytes = -(-(skipped + len(logged)) // SECTOR_BYTES) * SECTOR_BYTES
-    actual = os.pread(descriptor, size_bytes, value.file_offset - skipped)
-    expected = actual[:skipped] + logged + actual[skipped + len(logged) :]
-    sectors = (slice(start, start + SECTOR_BYTES) for start in range(0, size_bytes, SECTOR_BYTES))
-    different = [sector for sector in sectors if actual[sector] != expected[sector]]
+    actual, expected, different = compare_sectors(descriptor, value.file_offset, logged)
     is_zeroed = not any(any(actual[sector]) for sector in different)
     has_same_start = different[0].start > 0
     value.has_lookalike |= has_same_start

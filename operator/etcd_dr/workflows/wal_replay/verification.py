@@ -2,7 +2,8 @@
 
 1. etcd applies the requests after the database's last change again. If one takes effect, the database lacks it.
 2. If that or the screening gives a reason, etcd replays the log on another base, and the two results are compared.
-3. If there is no such base, values with lost sectors are restored from the log (`value_repair.py`).
+3. If there is no such base, values with lost sectors are restored from the log (`value_repair.py`), or from a
+   stored snapshot (`snapshot_repair.py`).
 
 Without proof, the database is kept.
 """
@@ -24,6 +25,7 @@ from etcd_dr.workflows.wal_replay.comparison import compare_records, has_same_da
 from etcd_dr.workflows.wal_replay.inputs import StoredBase
 from etcd_dr.workflows.wal_replay.replays import Replays, RouteResult
 from etcd_dr.workflows.wal_replay.routes import Route, RouteFinder
+from etcd_dr.workflows.wal_replay.snapshot_repair import repair_from_snapshot
 from etcd_dr.workflows.wal_replay.value_repair import repair_values
 
 _RESTORED_TERM = 1
@@ -88,6 +90,26 @@ class Verifier:
         status = self.routes.examine(path).intact_status
         route = replace(route, base=replace(base, status=status, repaired_values=len(restored)))
         return self.replays.follow(route) or RouteResult(route, route.base)
+
+    def repair_from_snapshot(self, result: RouteResult) -> RouteResult:
+        """Restore the values with lost sectors that a stored snapshot still has."""
+        route = result.route
+        base = route.base
+        positions = route.screening.sparse_positions
+        if not positions or base.kind is BaseState.SNAPSHOT:
+            return result
+        with self.routes.nearest_snapshot(result.state.index) as snapshot:
+            if snapshot is None or (path := result.state.select()) is None:
+                return result
+            snapshot_id, snapshot_path = snapshot
+            restored = repair_from_snapshot(path, snapshot_path, positions)
+        if not restored:
+            return result
+        self.routes.report_damage(base.kind, _describe_altered(restored, source=f"snapshot {snapshot_id}"))
+        suspects = tuple(value for value in route.screening.suspects if (value.key, value.revision) not in restored)
+        base = replace(base, snapshot_id=snapshot_id, snapshot_values=len(restored))
+        route = replace(route, base=base, screening=replace(route.screening, suspects=suspects))
+        return RouteResult(route, result.state if result.is_replayed else base)
 
     def _is_behind_previous_transaction(self, route: Route) -> bool:
         """Return whether an old root page hides entries that the WAL cannot replace. Only a restore resets the index."""
@@ -193,7 +215,7 @@ def _lacks_current_record(route: Route) -> bool:
     return status is not None and max(status.revision, 1) < status.current_revision
 
 
-def _describe_altered(records: list[tuple[bytes, int]]) -> str:
+def _describe_altered(records: list[tuple[bytes, int]], *, source: str = "the WAL") -> str:
     key, revision = records[0]
     others = f" ({len(records):,} values differ in total)" if len(records) > 1 else ""
-    return f"the value of {escape_bytes(key)} at revision {revision} differs from the value in the WAL{others}"
+    return f"the value of {escape_bytes(key)} at revision {revision} differs from the value in {source}{others}"

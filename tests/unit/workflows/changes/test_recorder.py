@@ -271,6 +271,17 @@ def test_merges_adjacent_segments_after_ten_minutes(
     assert len([key for key in env.store.keys if "/changes/" in key]) == object_count
 
 
+def test_lag_and_its_catch_up_are_not_merged(env: FakeEnvironment, writer: RecordingWriter) -> None:
+    confirmed_seconds = [8, 8, 8, 38, 48, 58]
+    for revision, second in enumerate(confirmed_seconds, start=11):
+        start = (revision - 11) * 10
+        batch = make_batch(revision, seconds=(start, start + 10))
+        writer.add(replace(batch, current_at=START_TIME + second * SECOND))
+    writer.finish()
+
+    assert upload(env, writer) == [(11, 12), (13, 13), (14, 14), (15, 16)]
+
+
 def test_batches_buffered_during_a_store_outage_become_one_segment(
     env: FakeEnvironment, writer: RecordingWriter
 ) -> None:

@@ -41,7 +41,9 @@ def save_member_state(
         planned_revision = (source.revision or 0) if source is not None else 0
         if state.path is None or replay.status is None or replay.status.current_revision < planned_revision:
             raise _incomplete_state_error(step, replay, planned_revision)
-        if step.wal_node != step.node and replay.is_database_alone:  # It lacks the values that the plan restores.
+        lacks_peer_wal = step.wal_node != step.node and replay.is_database_alone
+        lacks_snapshot = planned is not None and planned.snapshot_id and not replay.snapshot_id
+        if lacks_peer_wal or lacks_snapshot:  # The result lacks the values that the plan restores.
             raise _incomplete_state_error(step, replay, planned_revision)
         state.path.rename(path)
     finally:
