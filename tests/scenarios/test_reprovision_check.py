@@ -35,7 +35,7 @@ from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFileLimits
 from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
-from etcd_dr.errors import CheckFailed, RecoveryError, UsageError
+from etcd_dr.errors import CheckFailed, IdentityMissing, RecoveryError, UsageError
 from etcd_dr.hints import hint_commands
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.files import GatheredFiles
@@ -46,6 +46,7 @@ from etcd_dr.workflows.kubeadm.kms_check import KmsResult
 from etcd_dr.workflows.kubeadm.machine_files import verify_files
 from etcd_dr.workflows.kubeadm.reprovision_check import check_reprovision_files
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
+from etcd_dr.workflows.snapshots.reprovision_check import with_stored_reprovision_check
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from etcd_dr.workflows.snapshots.verify import verify_snapshot
 from fakes.context import fake_context
@@ -368,6 +369,20 @@ def test_a_key_that_only_other_resources_need_is_tested_too(tmp_path: Path) -> N
     take(env, ENCRYPTING_NODE, ENCRYPTED_OBJECTS | config_map)
 
     assert recorded_codes(env) == ["rebuild.secrets_unreadable"]
+
+
+def test_a_drill_without_an_identity_keeps_the_result_of_the_save(tmp_path: Path) -> None:
+    """The operator drills its unencrypted scratch copy, but cannot decrypt the stored files."""
+    env = FakeEnvironment(tmp_path)
+    snapshot = take(env, NODE)
+    decoder = Mock(**{"decode.side_effect": IdentityMissing("no identity is configured")})
+    dependencies = replace(env.ports, decoder=decoder, key_files=KeyFiles(read_keys))
+
+    expects = with_stored_reprovision_check(
+        snapshot.expects, tmp_path / "scratch.db", snapshot, trials=(), dependencies=dependencies
+    )
+
+    assert expects.reprovision == ()
 
 
 def test_a_verification_records_that_the_stored_files_were_damaged_and_later_repaired(tmp_path: Path) -> None:

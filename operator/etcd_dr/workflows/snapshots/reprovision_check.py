@@ -18,7 +18,7 @@ from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
 from etcd_dr.domain.snapshots.reprovision_check import ReprovisionCode
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.errors import Cancelled, EtcdDrError, ObjectMissing, SnapshotDamaged
+from etcd_dr.errors import Cancelled, EtcdDrError, IdentityMissing, ObjectMissing, SnapshotDamaged
 from etcd_dr.ports.encryption_at_rest import ReadKeys
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.control_plane_files import read_control_plane_files
@@ -99,6 +99,8 @@ def with_stored_reprovision_check(
             )
     except Cancelled:
         raise
+    except IdentityMissing:  # The operator drills its own copy without the key. That is no fault of the stored files.
+        return expects
     except EtcdDrError as error:
         problem = ReprovisionProblem(
             code=ReprovisionCode.FILES_UNREADABLE,
