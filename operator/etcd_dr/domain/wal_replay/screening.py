@@ -48,14 +48,14 @@ class Screening:
         missing_revision: A revision after the last compaction that has no record, or 0.
         unlogged_revision: The newest revision with a value that is in no request, or 0.
         suspects: The values that are probably damaged, newest first.
-        sparse_positions: The positions of the records that have a sector's worth of zeros, which may be damage.
+        sparse_positions: The positions of the records that contain 512 consecutive zero bytes, and may be damaged.
         odd_keys: The keys whose value or existence is not what their requests suggest. Failed requests cause this too.
         lost_keys: The keys among them that do not exist, although nothing shows why etcd would have rejected their put.
         has_odd_leases: Whether the leases are not what their requests suggest.
         has_shared_write: Whether the log has the database's newest value.
         is_related: Whether the log has that value, or appears to have an intact copy of it.
         idle_indexes: The writes that cannot have had an effect, and would have none if they were applied again.
-        is_end_certain: Whether those are all writes after the one that created the current revision.
+        is_end_certain: Whether `idle_indexes` has every write after the request that created the current revision.
     """
 
     missing_revision: int = 0
