@@ -461,6 +461,10 @@ class FakeEtcdMember(FakeConnection):
             db_quota_bytes=member.db_quota_bytes,
         )
 
+    def accepts_password(self, *, deadline: float) -> bool:
+        self._serve_voter("accepts_password", deadline, needs_quorum=True)
+        return False  # Authentication is disabled.
+
     def member_list(self, *, linearizable: bool, deadline: float) -> MemberList:
         member = self._serve_voter("member_list", deadline)
         if linearizable and not member.version.startswith("3.4."):

@@ -226,7 +226,8 @@ def test_rebuild_asks_for_a_login_first_and_reports_a_replaced_password(
     dry_run = driver.cli("restore", "--dry-run")
     etcd |= certificate
     driver.write()
-    result = driver.cli("recover", "run", "--plan", driver.plan(*login), "--yes", *login)
+    plan = driver.plan(*login, "--ignore-check", "login.password")
+    result = driver.cli("recover", "run", "--plan", plan, "--yes", *login)
 
     assert dry_run.status != 0
     assert "--user NAME --password-file FILE" in " ".join((dry_run.out + dry_run.err).split())

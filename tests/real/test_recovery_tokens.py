@@ -1,10 +1,9 @@
-"""Credentials that changed since the snapshot: the key for service accounts, and the passwords of etcd."""
+"""A recovery after the key for service accounts has changed."""
 
 from __future__ import annotations
 
 import json
 import ssl
-import subprocess
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -17,12 +16,9 @@ import yaml
 
 from etcd_dr.adapters.processes import find_process
 from fakes.node_keys import NodeKey
-from real.etcd_command_line import etcdctl_environment
 from real.kubeadm.machines import wait_for
 from real.local_nodes import LocalNodes
-from real.peers.etcd_tools import StockTools
 from real.peers.kube_apiserver import KubeApiserver
-from real.peers.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.suite("kubernetes")
 
@@ -99,38 +95,3 @@ def test_old_token_is_accepted_only_if_the_signing_key_is_restored(node: NodeWit
     assert [difference["code"] for difference in planned["surroundings"]] == ["tokens.refused"]
     assert status_with_new_key == 401
     assert node.token_status() == 403
-
-
-def test_current_password_works_after_restoring_a_snapshot_with_the_old_password(
-    fresh_cluster: Callable[..., LocalCluster], stock_tools: StockTools, tmp_path: Path
-) -> None:
-    """The drill and the plan report the change, and the recovery sets the current password in the new cluster."""
-    cluster = fresh_cluster(size=1)
-    password = tmp_path / "password"
-    stock_tools.etcdctl_with_retries(cluster, "put", "/registry/1", "v")
-    stock_tools.etcdctl_with_retries(cluster, "user", "add", "root:before")
-    stock_tools.etcdctl_with_retries(cluster, "user", "grant-role", "root", "root")
-    stock_tools.etcdctl_with_retries(cluster, "user", "add", "bob:before")
-    stock_tools.etcdctl_with_retries(cluster, "auth", "enable")
-    nodes = LocalNodes(cluster, tmp_path)
-    unprivileged = cluster.authority.issue("nobody", serves=False)
-    login = {"cert": unprivileged.certificate, "key": unprivileged.key, "username": "root", "password_file": password}
-    nodes.document["clusters"][0]["etcd"] |= {key: str(value) for key, value in login.items()}
-    nodes.write()
-    password.write_text("before\n")
-    assert nodes.cli("snapshot", "save").status == 0
-    change = [cluster.binaries.etcdctl, "user", "passwd", "root", "--interactive=false"]
-    subprocess.run(change, input=b"after\n", capture_output=True, check=True, env=etcdctl_environment(cluster))
-    password.write_text("after\n")
-
-    drill = nodes.cli("drill", "run", "-o", "json")
-    nodes.wipe("m1")
-    plan, run = nodes.recover()
-
-    assert [difference["code"] for difference in drill.document["differences"]] == ["login.changed"], drill.err
-    assert "password of etcd user root was changed" in str(plan)
-    assert run["report"]["verification"]["is_as_predicted"] is True
-    assert any("bob" in line for line in run["report"]["afterwards"])
-    stored_records = [path.read_text(errors="replace") for path in tmp_path.rglob("*.json") if path.is_file()]
-    assert stored_records
-    assert "$2a$" not in "".join(stored_records)

@@ -1,19 +1,18 @@
-"""A recovery restores missing control-plane files and keeps the current etcd password working."""
+"""A recovery restores missing control-plane files."""
 
 from __future__ import annotations
 
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
-from builders.recovery import RecoveryHarness, after_step
+from builders.recovery import RecoveryHarness
 from etcd_dr.adapters.control_plane_files import NodeControlPlaneFileSource
 from etcd_dr.domain.kubeadm.certificates import KUBELET_KUBECONFIG
 from etcd_dr.domain.recovery.candidate import MissingControlPlaneFiles
 from etcd_dr.domain.recovery.plan import aside_suffix
 from etcd_dr.domain.recovery.steps import LiftFence, ReplaceFiles, RestoreControlPlaneFiles, StartEtcd
-from etcd_dr.errors import AccessDenied, StepFailed, ToolFailed, UsageError
+from etcd_dr.errors import UsageError
 from etcd_dr.workflows.control_plane_files import (
     ControlPlaneFileRequest,
     choose_replacement_files,
@@ -21,8 +20,6 @@ from etcd_dr.workflows.control_plane_files import (
     read_control_plane_files,
 )
 from etcd_dr.workflows.recovery.planning.missing_files import find_missing_files
-from etcd_dr.workflows.snapshots.expectations import read_users
-from fakes.login import FakeLogin, fake_hash
 
 CA_KEY = "/etc/kubernetes/pki/ca.key"
 SA_KEY = "/etc/kubernetes/pki/sa.key"
@@ -222,90 +219,3 @@ def test_steps_do_not_write_an_unrelated_file_that_a_stored_plan_lists(
     assert recovery.is_recovered()
     assert CA_KEY in files
     assert CRON_JOB not in files
-
-
-USERS = {"root": fake_hash("before"), "bob": fake_hash("bobs"), "by-certificate": b""}
-
-
-@pytest.fixture
-def with_users(tmp_path: Path) -> RecoveryHarness:
-    """A recovery whose newest snapshot contains etcd users. The password of `root` in the snapshot is `before`."""
-    recovery = RecoveryHarness(tmp_path)
-    recovery.save_snapshot(replace(recovery.database, users=USERS))
-    return recovery
-
-
-def source_password_hashes(recovery: RecoveryHarness, *, state: str = "state") -> dict[str, bytes]:
-    """Return the password hashes in the database from which the members are built."""
-    [path] = (recovery.directory / state).rglob("snapshot.db")
-    return {user.name: user.password_hash for user in read_users(path) or ()}
-
-
-def test_restored_data_has_the_current_password_of_the_configured_user(with_users: RecoveryHarness) -> None:
-    """The passwords of other users are reverted, so the report lists those users."""
-    with_users.login = FakeLogin("root", "after")
-    hashes = []
-
-    report = with_users.run(
-        on_entry=after_step("build-data", lambda: hashes.append(source_password_hashes(with_users)))
-    ).report
-
-    assert hashes[0] == USERS | {"root": fake_hash("after")}
-    assert report.verification["is_as_predicted"] is True
-    assert [line for line in report.afterwards if "bob" in line and "passwd" in line]
-
-
-def test_resume_on_another_machine_sets_the_password_again(with_users: RecoveryHarness) -> None:
-    with_users.login = FakeLogin("root", "after")
-    with_users.restorer.failures = [ToolFailed("killed")]
-    with_users.run_expecting_failure()
-    with_users.control_plane.node("cp1").drop_connection("stop_etcd")
-
-    with pytest.raises(StepFailed):
-        with_users.take_over()
-
-    assert source_password_hashes(with_users, state="office")["root"] == fake_hash("after")
-
-
-@pytest.mark.parametrize(
-    "login",
-    [
-        pytest.param(FakeLogin("alice", "x"), id="user created after the snapshot"),
-        pytest.param(FakeLogin("by-certificate", "x"), id="user without a password"),
-        pytest.param(FakeLogin("", ""), id="no user configured"),
-    ],
-)
-def test_unusable_login_is_rejected_before_any_node_is_changed(with_users: RecoveryHarness, login: FakeLogin) -> None:
-    with_users.login = login
-
-    error = with_users.run_expecting_failure()
-
-    assert "snapshot" in str(error)
-    assert "bob, root" in error.next_step
-    assert with_users.node_calls == {"inspect", "read_disk_space"}
-
-
-def test_certificate_login_needs_no_password_change(with_users: RecoveryHarness) -> None:
-    """etcd takes the user name from the certificate's common name."""
-    with_users.login = FakeLogin("", "", has_certificate=True)
-
-    assert not [line for line in with_users.run().report.afterwards if "passwd" in line]
-
-
-@pytest.mark.parametrize("denied_call", ["hash_kv", "read"], ids=["while verifying", "while waiting for members"])
-def test_authentication_error_suggests_the_password_at_the_time_of_the_snapshot(
-    with_users: RecoveryHarness, denied_call: str
-) -> None:
-    """Plans from earlier releases do not update the password, so the user must resume with the old password."""
-    with_users.login = FakeLogin("root", "after")
-    plan = with_users.plan
-    steps = [step.model_copy(update={"fits_login": False}) if "fetch" in step.id else step for step in plan.steps]
-    for member in with_users.cluster.members:
-        member.errors[denied_call] = AccessDenied("authentication failed, invalid user ID or password")
-
-    error = with_users.run_expecting_failure(plan.model_copy(update={"steps": tuple(steps)}))
-
-    assert "authentication failed" in error.message
-    assert "reverted" not in error.message
-    assert f"{with_users.snapshot.taken_at:%Y-%m-%d %H:%M}" in error.next_step
-    assert error.next_step.count("the old password of user root") == 1

@@ -14,6 +14,8 @@ from etcd_dr.domain.protobuf import encode_field, parse_protobuf
 from etcd_dr.domain.records import StoredRecord
 from etcd_dr.domain.sealed import pseudonym
 
+PASSWORD_CHECK = "login.password"  # noqa: S105 - not a password
+"""The check that stops a recovery if the configured password does not match the data."""
 BCRYPT_HASH_BYTES = 60
 """The size of a bcrypt password hash.
 

@@ -110,6 +110,12 @@ class EtcdMember(Protocol):
 
     def status(self, *, deadline: float) -> MemberStatus: ...
 
+    def accepts_password(self, *, deadline: float) -> bool:
+        """Log in with the configured password. Return False if there is none, or if authentication is disabled.
+
+        Raises AccessDenied if the password is wrong.
+        """
+
     def member_list(self, *, linearizable: bool, deadline: float) -> MemberList:
         """Return the members, sorted by ID.
 

@@ -24,6 +24,7 @@ def with_root_login(result: LoginResult) -> KnownUsers:
     [
         (None, ROOT, "login.of_then", False),
         (USERS, ROOT, "login.of_then", False),
+        (USERS, LoginIdentity(has_certificate=True), "login.of_then", False),
         (with_root_login(LoginResult.FITS), ROOT, "login.of_then", False),
         (with_root_login(LoginResult.CHANGED), ROOT, "login.changed", False),
         (with_root_login(LoginResult.CHANGED), LoginIdentity(user="bob"), "login.of_then", False),
@@ -42,15 +43,16 @@ def test_compares_the_configured_login_with_the_users_in_the_snapshot(
     assert difference.code == code
     assert difference.hinders is hinders
     assert "2026-08-20" in difference.summary
-    assert difference.before if hinders else difference.after
+    assert bool(difference.before) is hinders
 
 
 def test_no_warning_for_certificate_authentication() -> None:
     """Almost all Kubernetes clusters have no etcd users, or identify them by certificate."""
     by_certificate = LoginIdentity(has_certificate=True)
+    no_passwords = KnownUsers(names=(), count=0)
 
     assert not [*compare_login(taken_at=TAKEN_AT, is_auth_enabled=False, users=None, login=by_certificate)]
-    assert not [*compare_login(taken_at=TAKEN_AT, is_auth_enabled=True, users=USERS, login=by_certificate)]
+    assert not [*compare_login(taken_at=TAKEN_AT, is_auth_enabled=True, users=no_passwords, login=by_certificate)]
 
 
 def test_no_warning_if_the_password_of_the_only_user_was_verified() -> None:

@@ -90,6 +90,10 @@ class GrpcEtcdMember(_GrpcEtcdClient):
             via_proxy=self._connection.is_proxy,
         )
 
+    def accepts_password(self, *, deadline: float) -> bool:
+        self.status(deadline=deadline)
+        return self._connection.has_token
+
     def member_list(self, *, linearizable: bool, deadline: float) -> MemberList:
         request = rpc_pb2.MemberListRequest(linearizable=linearizable)
         response: rpc_pb2.MemberListResponse = self._request("MemberList", request, deadline)

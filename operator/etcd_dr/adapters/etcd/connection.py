@@ -369,6 +369,10 @@ class MemberConnection:
         channel = self._channel
         return channel is not None and channel.is_proxy
 
+    @property
+    def has_token(self) -> bool:
+        return bool(self._metadata)
+
     def pin(self, member_id: int | None) -> None:
         """Route all subsequent requests to the given member. Pass None to allow any member.
 

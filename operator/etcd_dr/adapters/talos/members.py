@@ -272,6 +272,9 @@ class TalosMember:
             status = replace(status, revision=self.etcd.status(deadline=deadline).revision)
         return replace(status, cluster_id=self.cluster_id)
 
+    def accepts_password(self, *, deadline: float) -> bool:
+        return self.etcd is not None and self.etcd.accepts_password(deadline=deadline)
+
     def member_list(self, *, linearizable: bool, deadline: float) -> MemberList:
         try:
             members = self.node.etcd_members(local=not linearizable, deadline=deadline)

@@ -8,8 +8,8 @@ guarantee compatibility.
   invalidate existing credentials.
 - A changed key is never restored automatically, because the node may have been reinstalled or the key rotated after a
   leak.
-- etcd stores its users in the database, so a restore reverts their passwords. Certificate logins are not checked,
-  because they use the common name and require no password.
+- etcd stores its users in the database, so a restore reverts their passwords. A certificate login needs no password,
+  because it uses the common name.
 - A recovery automatically removes only stale API server addresses. It prints commands for handling missing nodes and
   webhooks.
 """
@@ -464,24 +464,26 @@ def compare_login(
             code="login.unknown", summary=f"{problem} (snapshot taken at {snapshot_time})", before=next_step
         )
         return
-    if not login.user:
-        return
     result = users.result if users is not None and is_same_name(users.login, login.user) else ""
     usernames = format_other_users(users, login.user) if users is not None else ""
-    if result == LoginResult.FITS and not usernames:
+    if users is not None and not usernames and (result == LoginResult.FITS or not login.user):
         return
-    was_changed = result == LoginResult.CHANGED
-    summary = f"the password of etcd user {login.user} was changed after the snapshot was taken at {snapshot_time}"
-    if not was_changed:
-        summary = f"the restore reverts all etcd passwords to their values in the snapshot taken at {snapshot_time}"
+    if result == LoginResult.CHANGED:
+        yield EnvironmentDifference(
+            code="login.changed",
+            summary=f"the password of etcd user {login.user} was changed after the snapshot was taken at "
+            f"{snapshot_time}",
+            after=hint(
+                "A restore sets the configured password if the running cluster accepts it. Otherwise, it asks first.",
+                reset_passwords_hint(usernames) if usernames else None,
+            ),
+            hinders=False,
+        )
+        return
     yield EnvironmentDifference(
-        code="login.changed" if was_changed else "login.of_then",
-        summary=summary,
-        after=hint(
-            f"User {login.user} keeps the password that is configured in etcd-dr. The recovery writes this password "
-            "to the restored data before it stops any node.",
-            reset_passwords_hint(usernames) if usernames else None,
-        ),
+        code="login.of_then",
+        summary=f"the restore reverts etcd users and their passwords to the snapshot taken at {snapshot_time}",
+        after=reset_passwords_hint(usernames) if usernames else "",
         hinders=False,
     )
 
@@ -499,7 +501,7 @@ def find_login_problem(
     next_step = (
         f"Specify a user that exists in the data ({names or 'root'}) with --user NAME --password-file FILE, or with "
         "etcd.username and etcd.password_file in the configuration. If you do not have the user's password, choose a "
-        "new one. The recovery writes it to the data, so other clients of that user then need it too."
+        "new one. The recovery asks before it sets that password, which other clients of the user then need too."
     )
     if not login.user:
         return f"etcd authentication is enabled in {source}, but no user is configured", next_step

@@ -245,6 +245,7 @@ def plan_fields(plan: Plan) -> dict[str, object]:
     discarded = (f"discarded changes: {line}" for line in plan.unlisted_changes)
     trusted = (f"snapshot {snapshot_id} has no trusted signature" for snapshot_id in plan.trusted_unsigned)
     v2_keys = (hint(f"{d.summary}.", d.before or d.after) for d in plan.surroundings if d.code == V2_KEYS)
+    logins = (hint(f"{d.summary}.", d.after) for d in plan.surroundings if d.code.startswith("login."))
     plan_status = RecoveryResourcePlan(
         digest=str(plan.without_names().digest),  # Another replica without the key reads this form from the store.
         recovery_id=plan.recovery_id,
@@ -256,6 +257,7 @@ def plan_fields(plan: Plan) -> dict[str, object]:
         notes=(
             *chosen.reasons,
             *v2_keys,
+            *logins,
             *discarded,
             *trusted,
             *_workload_notes(plan.workloads),

@@ -24,8 +24,7 @@ from etcd_dr.domain.text import format_count
 PASSWORD_RESET_FIELD = Field(
     default=False,
     exclude_if=lambda value: not value,  # Preserves the digests of plans from earlier releases.
-    description="if true, the etcd user's password in the downloaded data is replaced with the password from the "
-    "configuration",
+    description="true in plans of earlier releases that announce setting the configured etcd password",
 )
 DATABASE_BYTES_FIELD = Field(
     default=0,

@@ -14,6 +14,7 @@ from etcd_dr import __version__
 from etcd_dr.domain.nodes.environment import GONE_NODES, manual_comparison_hints
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions, RecoveryMethod
+from etcd_dr.domain.recovery.checks.passwords import kept_password_note
 from etcd_dr.domain.recovery.checks.version_comparison import VersionComparison
 from etcd_dr.domain.recovery.checks.version_plan import with_version_choice
 from etcd_dr.domain.recovery.inspection.kubernetes_layout import separate_writers
@@ -34,6 +35,7 @@ from etcd_dr.workflows.recovery.planning.separate_nodes import find_obstacles
 from etcd_dr.workflows.recovery.planning.version_survey import compare_versions
 from etcd_dr.workflows.recovery.planning.workload_preview import preview_workloads
 from etcd_dr.workflows.recovery.session import RecoverySession
+from etcd_dr.workflows.recovery.steps.password import is_current_password
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,6 +156,9 @@ def _with_environment_differences(
         planned_files=planned_files,
     )
     differences = compare_environment(snapshot, environment)
+    login = environment.login
+    if restores and snapshot.manifest.database.auth_enabled and login and is_current_password(plan, session.ports()):
+        differences = (*differences, kept_password_note(login.user))
     if plan.kubernetes_gap:
         differences = tuple(difference for difference in differences if difference.code != GONE_NODES)
     uncompared = session.platform_checks.uncompared_nodes(plan, result.assessment)

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 
+from etcd_dr.domain.recovery.checks.risks import raise_unless_ignored
 from etcd_dr.domain.recovery.checks.version_comparison import VersionComparison
+from etcd_dr.domain.recovery.execution.journal import JournalProgress
+from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.method_choice import NO_CHOICE, RecoveryChoice
 from etcd_dr.domain.recovery.planning.planner import choose_candidate
 from etcd_dr.domain.snapshots.recipients import RecipientChoice, RecipientOption
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.checks.checked_plan import make_checked_plan
+from etcd_dr.workflows.recovery.checks.password import find_password_risks
 from etcd_dr.workflows.recovery.dialog import PlanningDialog, RestoreRequest
 from etcd_dr.workflows.recovery.method_selection import Selection
 from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
@@ -38,7 +42,9 @@ def plan_unattended(session: RecoverySession, overview: RecoveryOverview, choice
     checks = CheckResults(raises=True)
     with ExitStack() as cleanup:
         plan, _ = make_checked_plan(selection, RestoreRequest(choice=choice, yes=True), checks, _NoDialog(), cleanup)
-    assert plan is not None  # noqa: S101 - a failure has been raised
+        assert plan is not None  # noqa: S101 - a failure has been raised
+        position = RecoveryPosition(plan, JournalProgress.of(()))
+        raise_unless_ignored(find_password_risks(position, session.for_plan(plan).ports), position)
     for warning in checks.warnings:
         session.warn(warning.headline)
     return plan

@@ -3,9 +3,8 @@
 The database is inspected whenever a snapshot is taken, verified or tested in a drill. Inspection failures are logged
 and do not invalidate the snapshot.
 
-The configured credentials are checked against the etcd users in the snapshot. If the password has changed, the recovery
-writes the new password to the downloaded snapshot before restoring it. This does not affect HashKV, which covers only
-key-value data.
+The configured credentials are checked against the etcd users in the snapshot, so that a drill can report a changed
+password.
 """
 
 from __future__ import annotations

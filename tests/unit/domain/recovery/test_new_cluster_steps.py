@@ -171,25 +171,23 @@ def test_a_source_of_unknown_size_requires_space_for_an_empty_directory() -> Non
 def test_fetches_a_running_survivor_through_its_endpoint() -> None:
     survivor = member("cp1", MemberVerdict.ANSWERS)
 
-    plan = new_cluster_plan(cluster(survivor), SURVIVOR_DATA, survivor=survivor, is_auth_enabled=True)
+    plan = new_cluster_plan(cluster(survivor), SURVIVOR_DATA, survivor=survivor)
 
     [fetch] = steps_of(plan, steps.FetchSurvivor)
     assert fetch.endpoint == "https://cp1:2379"
     assert "the data of cp1" in fetch.title
 
 
-@pytest.mark.parametrize("is_auth_enabled", [True, False])
-def test_point_in_time_restore_updates_the_password_only_with_authentication(is_auth_enabled: bool) -> None:
+def test_point_in_time_restore_fetches_the_change_log() -> None:
     point = LogRestorePoint(
         revision=901, at=NOW, stretch="nightly", changes=1, size_bytes=10, digest="sha256:" + "0" * 64
     )
 
-    plan = new_cluster_plan(WIPED_CLUSTER, restore_point=point, is_auth_enabled=is_auth_enabled)
+    plan = new_cluster_plan(WIPED_CLUSTER, restore_point=point)
 
     [fetch] = steps_of(plan, steps.FetchSnapshot)
     assert fetch.restore_point == point
-    assert fetch.fits_login is is_auth_enabled
-    assert ("password" in fetch.title) is is_auth_enabled
+    assert "change log" in fetch.title
 
 
 # Stopping and starting

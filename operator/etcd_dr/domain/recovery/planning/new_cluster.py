@@ -55,7 +55,6 @@ from etcd_dr.domain.text import format_timestamp
 from etcd_dr.hints import ShellCommand, combine_problems, format_flags, hint
 
 FIRST_SNAPSHOT_REASON = "this snapshot is the first restore point of the recovered cluster"
-_UPDATE_PASSWORD = ", then update the etcd user's password in the downloaded data"  # noqa: S105 - a step title
 _GIB = 1 << 30
 _MIN_DEADLINE_SECONDS = 180.0
 _STARTUP_KEYS_PER_SECOND = 30_000  # One fifth of the measured rate, to allow for slow disks.
@@ -218,7 +217,6 @@ class NewClusterSpec:
     replaced_cluster_id: str = ""
     missing_files: MissingControlPlaneFiles = NO_MISSING_FILES
     manual_steps: tuple[str, ...] = ()
-    is_auth_enabled: bool = False
     stale_address_keys: tuple[str, ...] = ()
     files_snapshot_id: str = ""
     control_plane_endpoint: str = ""
@@ -426,13 +424,6 @@ def _can_stream(assessment: Assessment, survivor: MemberAssessment) -> bool:
 def add_fetch_step(plan: StepList, spec: NewClusterSpec) -> None:
     survivor = spec.survivor
     fields: dict[str, Any] = {}
-    if spec.is_auth_enabled:
-        if survivor:
-            title = f"download and verify the data of {survivor.name}"
-        else:
-            title = f"download and verify snapshot {spec.source.name}"
-        check = "every database page is readable, and the configured etcd credentials are valid for the downloaded data"
-        fields = {"fits_login": True, "title": f"{title}{_UPDATE_PASSWORD}", "check": check}
     if survivor is not None:
         endpoint = survivor.endpoint if _can_stream(plan.assessment, survivor) else ""
         replay = survivor.replay
@@ -450,12 +441,11 @@ def add_fetch_step(plan: StepList, spec: NewClusterSpec) -> None:
             f"download and verify snapshot {spec.source.name} and the change log up to "
             f"{format_timestamp(spec.restore_point.at)}"
         )
-        password = _UPDATE_PASSWORD if spec.is_auth_enabled else ""
         check = (
             "the checksums of the snapshot and the change log match, no revision is missing, and every database "
             "page is readable"
         )
-        fields |= {"restore_point": spec.restore_point, "title": f"{title}{password}", "check": check}
+        fields |= {"restore_point": spec.restore_point, "title": title, "check": check}
     plan.add(steps.FetchSnapshot, snapshot_id=spec.source.name, **fields)
 
 

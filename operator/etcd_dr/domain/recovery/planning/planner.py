@@ -17,7 +17,7 @@ from collections.abc import Iterator, Sequence
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus, StoreOwnership
+from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, QuorumStatus, StoreOwnership
 from etcd_dr.domain.recovery.candidate import (
     NO_MISSING_FILES,
     Candidate,
@@ -59,7 +59,6 @@ from etcd_dr.domain.recovery.steps import (
 from etcd_dr.domain.snapshots.file_sources import find_files_snapshot
 from etcd_dr.domain.snapshots.mass_deletion import has_only_plain_keys
 from etcd_dr.domain.snapshots.revision_bump import bump_for
-from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import NothingPossible, UsageError
 from etcd_dr.hints import ShellCommand, combine_problems, hint, problem_advice, problem_summary
 
@@ -549,7 +548,6 @@ def _define_new_cluster(
         else "",
         missing_files=lost_files,
         manual_steps=candidate.manual_steps,
-        is_auth_enabled=_is_auth_enabled(survivor, snapshot),
         stale_address_keys=snapshot.expects.left.addresses
         if snapshot and snapshot.expects and snapshot.expects.left
         else (),
@@ -559,9 +557,3 @@ def _define_new_cluster(
         source_cluster_id=(snapshot.manifest.source.cluster_id or "") if snapshot is not None else "",
         is_exact=situation.options.exact,
     )
-
-
-def _is_auth_enabled(survivor: MemberAssessment | None, snapshot: Snapshot | None) -> bool:
-    if survivor is not None and survivor.replay is not None and survivor.replay.status is not None:
-        return survivor.replay.status.auth_enabled
-    return snapshot is not None and snapshot.manifest.database.auth_enabled

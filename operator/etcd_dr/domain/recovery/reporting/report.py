@@ -195,7 +195,7 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     clients = None if is_aborted else clients
 
     follow_up = [
-        *(_changed_password_tasks(results.of(FetchSurvivor)) if not is_aborted else ()),
+        *(_changed_password_tasks(fetched) if not is_aborted else ()),
         *(client_summary.follow_up_tasks(clients) if clients is not None else ()),
         *unrecovered_member_advice(plan, unrecovered, results.of(AwaitCluster) | verification | joined),
         *rules.urgent_tasks(kubernetes),
@@ -317,12 +317,11 @@ def _count_discarded_revisions(plan: Plan, source_revision: object, final_revisi
     return max(planned, max(map(int, final_revisions.values())) - source_revision)
 
 
-def _changed_password_tasks(survivor: StepFacts) -> Iterator[str]:
-    """A member has the current passwords, so a difference means that the configured one is wrong or was lost."""
-    if survivor.get("login_result") == LoginResult.CHANGED:
-        user = escape_unprintable(str(survivor["login"]))
+def _changed_password_tasks(fetched: StepFacts) -> Iterator[str]:
+    if fetched.get("login_result") == LoginResult.CHANGED and not fetched.get("password_is_current"):
+        user = escape_unprintable(str(fetched["login"]))
         yield hint(
-            f"Check the password of etcd user {user}. The configured password did not match the member's data, and has "
+            f"Check the password of etcd user {user}. The configured password did not match the recovered data, and has "
             "replaced the previous one. Clients that use the previous password cannot log in until you set it again:",
             ShellCommand(f"etcdctl --user {shlex.quote(user)} user passwd {shlex.quote(user)}"),
         )

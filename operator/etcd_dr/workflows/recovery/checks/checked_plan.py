@@ -34,6 +34,7 @@ from etcd_dr.workflows.recovery.session import RecoverySession
 from etcd_dr.workflows.recovery.steps import source_data
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.steps.handlers import check_platform_supports
+from etcd_dr.workflows.recovery.steps.password import has_other_password
 
 _FRESH_SECONDS = 60.0
 """How long the result of checking a node can be used. The user may leave the confirmation prompt open for hours."""
@@ -55,7 +56,11 @@ class CheckedSteps:
 
     def still_valid(self, clock: Clock) -> Mapping[str, JournalEntry]:
         is_fresh = clock.monotonic() - self.finished_at <= _FRESH_SECONDS
-        return {step: entry for step, entry in self.entries.items() if is_fresh or step == self.download_id}
+        return {
+            step: entry
+            for step, entry in self.entries.items()
+            if (is_fresh or step == self.download_id) and not has_other_password(entry.facts)  # A check sets none.
+        }
 
 
 def make_checked_plan(

@@ -40,7 +40,7 @@ from etcd_dr.errors import Busy, Cancelled, EtcdDrError, FileUnreadable, HandsNe
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.platforms import platform_steps
 from etcd_dr.workflows.recovery.execution.gate import Gate, mark_stale
-from etcd_dr.workflows.recovery.steps import data_directories, node_steps, source_data
+from etcd_dr.workflows.recovery.steps import data_directories, node_steps, password, source_data
 from etcd_dr.workflows.recovery.steps.disk_budget import is_out_of_space, release_prepared_data
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.steps.handlers import step_handlers
@@ -218,7 +218,7 @@ def run_step(step: PlanStep, execution: RecoveryExecution, *, undo: bool = False
         return error
     except EtcdDrError as error:
         execution.has_failed.set()
-        failure = source_data.with_password_hint(error, execution)
+        failure = password.with_password_hint(error, execution)
         seconds = clock.monotonic() - started_at
         faults: StepFacts = {fault.value: failure.context[fault] for fault in DataFault if fault in failure.context}
         recorder.write(

@@ -36,6 +36,7 @@ from etcd_dr.workflows.recovery.steps.execution import ConditionNotMet, Recovery
 from etcd_dr.workflows.recovery.steps.member_client import OpenMember, open_etcd_member
 from etcd_dr.workflows.recovery.steps.member_poll import check_single_cluster, poll_members
 from etcd_dr.workflows.recovery.steps.node_steps import etcd_exited_error, inspect_if_exited
+from etcd_dr.workflows.recovery.steps.password import rejected_login_hint
 from etcd_dr.workflows.recovery.steps.promises import (
     ReportedHash,
     check_members_agree,
@@ -45,7 +46,6 @@ from etcd_dr.workflows.recovery.steps.promises import (
     promised_snapshot_hash,
 )
 from etcd_dr.workflows.recovery.steps.registration import register_cluster_id
-from etcd_dr.workflows.recovery.steps.source_data import reverted_password_hint
 from etcd_dr.workflows.snapshots.take import RECOVERY_REASON, SnapshotOutcome, TakeSnapshotRequest, take_snapshot
 from etcd_dr.workflows.store_writes import write_to_each_store
 
@@ -115,7 +115,7 @@ def await_members(step: steps.AwaitCluster, execution: RecoveryExecution) -> Ste
         return execution.retry(check, seconds=step.deadline_seconds)
     except MemberTimeout as error:
         if denials:
-            error.next_step = hint(reverted_password_hint(execution), error.next_step)
+            error.next_step = hint(rejected_login_hint(execution), error.next_step)
         raise
 
 

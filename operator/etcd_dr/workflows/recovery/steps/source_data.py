@@ -5,9 +5,8 @@
   digest still matches.
 - For a point-in-time recovery, the change log segments are listed again, because they may have been merged, or
   invalidated by a later snapshot, since planning.
-- If etcd authentication is enabled, the configured user's password is set in the fetched database. If that write is
-  interrupted, the digest no longer matches, so the database is fetched again. If etcd-dr would be unable to log in to
-  the restored cluster, the recovery stops before changing any node.
+- If etcd authentication is enabled, the configured login is compared with the fetched database (`password.py`). If a
+  write to the database is interrupted, the digest no longer matches, so the database is fetched again.
 - Any unfinished downgrade to etcd 3.4 is canceled, because it would prevent etcd 3.5 from starting
   (docs/runbooks/findings.md).
 """
@@ -23,32 +22,25 @@ from typing import Protocol
 
 from etcd_dr import boltdb
 from etcd_dr.boltdb.source import TRAILER_BYTES
-from etcd_dr.domain.auth_users import LoginResult, summarize_users
 from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
 from etcd_dr.domain.database import DatabaseStatus, Examination, HashKv
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.nodes.environment import find_login_problem, format_other_users
 from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery.candidate import LogRestorePoint
 from etcd_dr.domain.recovery.execution.journal import StepFacts
 from etcd_dr.domain.recovery.planning.past_failures import DataFault
-from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, FetchSurvivor, PlaceData, PlanStep, SetDataAside
+from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, FetchSurvivor, PlanStep, SetDataAside
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import format_timestamp
 from etcd_dr.errors import (
-    AccessDenied,
-    EtcdDrError,
     EtcdError,
     NodeError,
     ObjectMissing,
-    RecoveryError,
     SnapshotDamaged,
     StoreError,
 )
-from etcd_dr.hints import hint
 from etcd_dr.ports.etcd import SnapshotStream
 from etcd_dr.ports.files import FileSink
 from etcd_dr.workflows.archive import Archive
@@ -58,11 +50,11 @@ from etcd_dr.workflows.fallback import try_each_store
 from etcd_dr.workflows.pinning import pin_by_name
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.steps.node_transfers import download_from_node
+from etcd_dr.workflows.recovery.steps.password import set_password
 from etcd_dr.workflows.recovery.steps.promises import promised_snapshot_hash
 from etcd_dr.workflows.recovery.steps.survivor_files import save_member_state
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.commit import record_with_snapshot
-from etcd_dr.workflows.snapshots.expectations import evaluate_login, find_user, read_users
 from etcd_dr.workflows.transfer import OnDamage, ReadBackResult, fetch_snapshot, receive_stream
 from etcd_dr.workflows.wal_replay.node_files import WAL_TIMEOUT_SECONDS, node_member_files
 
@@ -75,7 +67,7 @@ def source_file(execution: RecoveryExecution) -> Path:
     return execution.workspace.path("source", "snapshot.db")
 
 
-def _unverified_file(execution: RecoveryExecution) -> Path:
+def unverified_file(execution: RecoveryExecution) -> Path:
     return execution.workspace.path("source", "unverified.db")
 
 
@@ -317,7 +309,7 @@ def download_survivor(
     intact database.
     """
     path = source_file(execution)
-    execution.workspace.discard(_unverified_file(execution))
+    execution.workspace.discard(unverified_file(execution))
     streamed = _stream_survivor(step, execution, path) if step.endpoint else None
     origin = {} if streamed else read_files(path)
     examination = boltdb.examine(path, with_hash_kv=True, before_bump=bool(planned_bump(execution)), check_trailer=True)
@@ -340,7 +332,7 @@ def database_for_checks(execution: RecoveryExecution) -> Path:
     step = next((step for step in execution.plan.steps if isinstance(step, FetchSurvivor)), None)
     if step is None or step.id in execution.recorder.progress.done:
         return source_file(execution)
-    path = _unverified_file(execution)
+    path = unverified_file(execution)
     if not (step.endpoint and _stream_survivor(step, execution, path)):
         if step.replay is not None:
             _replay_survivor(step, execution, path)
@@ -473,8 +465,7 @@ def describe_edited_source(execution: RecoveryExecution) -> StepFacts:
 
 
 def _patch_database(step: FetchSnapshot | FetchSurvivor, execution: RecoveryExecution, path: Path) -> StepFacts:
-    facts = _patch_password(step, execution, path)
-    was_changed = facts.get("login_result") == LoginResult.CHANGED
+    facts, was_changed = set_password(step, execution, path)
     if (patch := boltdb.end_of_downgrade(path)) is not None:
         offset, body = patch
         size_bytes = (execution.workspace.size_bytes(path) or 0) - (0 if was_changed else TRAILER_BYTES)
@@ -482,59 +473,6 @@ def _patch_database(step: FetchSnapshot | FetchSurvivor, execution: RecoveryExec
         facts = {**facts, "ended_downgrade": True}
         was_changed = True
     return {**facts, "digest": str(_append_trailer(execution, path))} if was_changed else facts
-
-
-def _patch_password(step: FetchSnapshot | FetchSurvivor, execution: RecoveryExecution, path: Path) -> StepFacts:
-    """Update the etcd user's password in the database file to match the configuration.
-
-    If the file is modified, its trailing checksum is removed.
-    """
-    login = execution.ports.tools.login
-    users = read_users(path) if step.fits_login and login is not None else None
-    if users is None or login is None:
-        return {}
-    name = login.in_use.user
-    result = evaluate_login(users, login) if name else None
-    user_summary = summarize_users(users, login=name, result=result)
-    source = f"the data of {step.member}" if isinstance(step, FetchSurvivor) else "the snapshot"
-    problem, remedy = find_login_problem(login.in_use, user_summary, source=source)
-    if problem:
-        raise RecoveryError(
-            problem, subject=execution.plan.cluster, next_step=hint("This step did not change any node.", remedy)
-        )
-    user = find_user(users, name)
-    if user is not None and result is LoginResult.CHANGED:
-        size_bytes = execution.workspace.size_bytes(path) or 0
-        execution.workspace.replace(path, login.hash_password(), at=user.offset, size_bytes=size_bytes - TRAILER_BYTES)
-    return (
-        {"login": name, "login_result": result, "other_users": format_other_users(user_summary, name)} if name else {}
-    )
-
-
-def reverted_password_hint(execution: RecoveryExecution) -> str:
-    source = execution.plan.source
-    login = execution.ports.tools.login
-    if source is None or source.kind != "snapshot" or login is None or not login.in_use.user:
-        return ""
-    if execution.facts_of(PlaceData) is None:  # The members still have their original data.
-        return ""
-    taken_at = format_timestamp(SnapshotId.parse(source.name).taken_at)
-    return (
-        f"The restore reverted etcd passwords to their values at {taken_at}, which may have caused the login failure. "
-        f"Save the old password of user {login.in_use.user} in a file. Specify the file with etcd.password_file or "
-        "--password-file, then resume the recovery."
-    )
-
-
-def with_password_hint(error: EtcdDrError, execution: RecoveryExecution) -> EtcdDrError:
-    advice = reverted_password_hint(execution) if isinstance(error, AccessDenied) else ""
-    if not advice:
-        return error
-    extended_error = AccessDenied(
-        error.message, subject=error.subject, next_step=hint(advice, error.next_step), context=error.context
-    )
-    extended_error.__cause__ = error
-    return extended_error
 
 
 def _append_trailer(execution: RecoveryExecution, path: Path) -> Digest:
