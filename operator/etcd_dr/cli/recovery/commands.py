@@ -83,7 +83,7 @@ from etcd_dr.hints import ShellCommand, format_flags, hint
 from etcd_dr.workflows.journal.status import read_recoveries, read_recovery
 from etcd_dr.workflows.journal.store import require_plan
 from etcd_dr.workflows.recovery.applications.check import check_workloads, has_workloads
-from etcd_dr.workflows.recovery.checks.consent import obtain_consents
+from etcd_dr.workflows.recovery.checks.consent import find_risks, obtain_consents
 from etcd_dr.workflows.recovery.checks.recipients import settle_recipients_to_resume
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
 from etcd_dr.workflows.recovery.drafting import plan_for_later
@@ -365,7 +365,7 @@ def _with_consents(
 ) -> RecoveryPorts:
     if position.progress.state is not RecoveryState.IN_PROGRESS:
         return ports
-    risks = session.platform_checks.find_risks(position, lambda: ports)
+    risks = find_risks(session, position, lambda: ports)
     confirm = partial(prompter.confirm_risk, complete_commands=session.complete_commands)
     try:
         return replace(ports, consents=obtain_consents(session, risks, position, confirm=confirm))

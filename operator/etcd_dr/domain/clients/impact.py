@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
-from itertools import product
+from itertools import groupby
 
 from pydantic import BaseModel, ConfigDict, Field
 
@@ -13,6 +13,7 @@ from etcd_dr.domain.clients.leases import LeaseDecision, LeaseState, folder_of
 from etcd_dr.domain.sealed import hide_text
 from etcd_dr.domain.text import escape_unprintable
 
+LEASES_CHECK = "clients.leases"
 _MAX_PREFIXES = 20
 _MAX_NAMES = 3
 _MAX_NAME_BYTES = 200
@@ -37,6 +38,14 @@ class KeyGroup(_ClientRecord):
     state: str = Field(description="what has happened to the keys since the restore point")
     follows_newer_state: bool = Field(default=False, description="whether etcd-dr changes the restored data to match")
     is_data: bool = Field(default=False, description="whether the keys' leases are too long for locks")
+    blocked_seconds: int = Field(
+        default=0, exclude_if=lambda value: not value, description="the longest time for which a key is blocked"
+    )
+    may_be_data: bool = Field(
+        default=False,
+        exclude_if=lambda value: not value,
+        description="whether blocking discards values that may not be locks, and would be valid for a long time",
+    )
     count: int
     names: tuple[str, ...] = Field(description="the first few keys, without the prefix")
 
@@ -50,20 +59,31 @@ class ClientImpact(_ClientRecord):
     changed: tuple[KeyGroup, ...] = Field(default=(), description="the other changed keys")
     is_examined: bool = Field(default=True, description="false if not even the restore point could be read")
     notes: tuple[str, ...] = Field(default=(), description="why the comparison is incomplete")
+    ended_leases: int = Field(
+        default=0, exclude_if=lambda value: not value, description="the number of leases that are not restored"
+    )
+    wait_seconds: int = Field(
+        default=0, exclude_if=lambda value: not value, description="how long etcd stays down, so that leases expire"
+    )
 
     @property
     def may_have_leases(self) -> bool:
-        return bool(self.leased) or not self.is_examined
+        return bool(self.leased or self.ended_leases or self.wait_seconds) or not self.is_examined
 
     @property
-    def has_edits(self) -> bool:
-        return any(group.follows_newer_state for group in self.leased)
+    def blocked(self) -> list[KeyGroup]:
+        return [group for group in self.leased if group.blocked_seconds]
+
+    @property
+    def possible_data(self) -> list[KeyGroup]:
+        return [group for group in self.leased if group.may_be_data]
 
     @property
     def doubtful(self) -> list[KeyGroup]:
-        """The keys that may return to a holder that has lost them."""
-        safe_states = (LeaseState.ACQUIRED, LeaseState.HELD) if self.is_final else (LeaseState.ACQUIRED,)
-        return [g for g in self.leased if g.state not in safe_states and not g.follows_newer_state and not g.is_data]
+        """The keys that may return to a holder that has lost them, as they do with `--exact`."""
+        safe_states = {LeaseState.ACQUIRED, *((LeaseState.HELD, LeaseState.DELETED) if self.is_final else ())}
+        unchanged = (g for g in self.leased if not (g.follows_newer_state or g.blocked_seconds or g.is_data))
+        return [group for group in unchanged if group.state not in safe_states]
 
     def without_names(self) -> ClientImpact:
         """Return a copy with only the number of keys in each group."""
@@ -76,14 +96,20 @@ class ClientImpact(_ClientRecord):
 
 
 def group_leased_keys(decisions: Iterable[LeaseDecision]) -> tuple[KeyGroup, ...]:
-    keys: dict[tuple[bool, LeaseState, bool], list[bytes]] = defaultdict(list)
-    for decision in decisions:
-        keys[decision.is_data, decision.state, decision.follows_newer_state].append(decision.key)
-    return tuple(
-        group.model_copy(update={"is_data": is_data, "follows_newer_state": follows})
-        for is_data, state, follows in product((False, True), LeaseState, (False, True))
-        for group in group_by_prefix(keys[is_data, state, follows], state=state)
-    )
+    states = list(LeaseState)
+
+    def fate(decision: LeaseDecision) -> tuple[int, ...]:
+        outcome = (decision.follows_newer_state, decision.blocked_seconds > 0, decision.may_be_data)
+        return decision.is_data, states.index(decision.state), *outcome
+
+    groups: list[KeyGroup] = []
+    for _, members in groupby(sorted(decisions, key=fate), key=fate):
+        alike = list(members)
+        longest = max(alike, key=lambda decision: decision.blocked_seconds)
+        update = {name: value for name, value in longest._asdict().items() if name not in ("key", "state")}
+        by_prefix = group_by_prefix((decision.key for decision in alike), state=longest.state)
+        groups += (group.model_copy(update=update) for group in by_prefix)
+    return tuple(groups)
 
 
 def group_by_prefix(keys: Iterable[bytes], *, state: str) -> Iterator[KeyGroup]:

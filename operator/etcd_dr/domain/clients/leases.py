@@ -1,19 +1,22 @@
-"""Decides what a restore does with the keys that have a lease, such as locks, elections and registrations.
+"""Decides what a recovery does with the keys that have a lease, such as locks, elections and registrations.
 
-Such a key states that its holder is alive and owns something. etcd gives every restored lease a full new lifetime, so a
-client that finds its old key acts as the holder again. The keys therefore follow the newer state, within these limits:
+etcd gives every restored lease a full new lifetime, so a client that finds its old key acts as the holder again. Two
+rules prevent that:
 
-- A key is removed only if its holder is known to have lost it. A deletion can also be the mistake that is being undone.
-- A newer key is kept only if there is a sign that it is a lock. Otherwise, it could be that mistake.
-- A newer key is kept only if the newer state is final. Otherwise, its holder may have lost it too.
-- Without a newer state, nothing is changed. Removing a lock that is still held would allow a second holder.
+1. A holder that may have lost a lock does not get it back.
+2. No other client gets a lock while its last holder may still rely on it.
+
+If the newer state is final, the holders are known, and the keys follow that state. Otherwise, each key is *blocked*: it
+gets a placeholder value and a lease that no client has, and its old lease ends. The key expires one TTL after etcd has
+started. By then its last holder has given up, because it cannot renew its lease, and all contenders have reconnected.
+
+A lock that no state shows cannot be blocked. For such locks, the recovery lets the short leases run out.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from itertools import groupby, takewhile
@@ -23,8 +26,12 @@ from etcd_dr.domain.database import KeyVersion
 
 MAX_LOCK_TTL_SECONDS = 3600
 """Nobody waits longer for a failover. A key with a longer lease is data that expires, and is restored as it was."""
-_MAX_CONTENDERS = 10
-"""More new keys in one folder are not a queue for a lock. They may be the flood that is being undone."""
+MAX_WAIT_SECONDS = 60
+"""The default TTL of a session in etcd's Go client. A recovery never waits longer for a lease to expire."""
+BLOCKED_VALUE = b"blocked-by-etcd-dr"
+"""Not empty, because some clients, such as Patroni, take a lock with an empty value for a free one."""
+_BLOCKING_LEASES = 0x7E7CD00000000000
+"""The ID of a blocking lease is this number plus its TTL, so that a repeated decision has the same result."""
 
 
 class LeaseState(StrEnum):
@@ -35,27 +42,40 @@ class LeaseState(StrEnum):
     ENDED = "ended"
     """The lease has expired, or the holder has released the key."""
     DELETED = "deleted"
-    """The key was deleted or replaced, but not necessarily by its holder or by the end of its lease."""
+    """The key was deleted with other keys, or replaced without a lease. No other client has held it since."""
     ACQUIRED = "acquired"
     HELD = "held"
 
 
 class LeaseDecision(NamedTuple):
-    """If `follows_newer_state` is false, the key is left as it is at the restore point."""
+    """A key that neither follows the newer state nor is blocked is left as it is at the restore point.
+
+    `may_be_data` marks a blocked key whose value would be valid for a long time, and that may not be a lock.
+    """
 
     key: bytes
     state: LeaseState
     follows_newer_state: bool = False
     is_data: bool = False
+    blocked_seconds: int = 0
+    may_be_data: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class LeasedKeys:
-    """The keys with a lease in one state of the cluster, and the granted TTL of each lease in seconds."""
+    """The keys with a lease in one state of the cluster, except those of Kubernetes.
+
+    Attributes:
+        ttl_seconds: The granted TTL of every lease, with or without keys.
+        kubernetes_leases: The leases that Kubernetes uses.
+        age_seconds: The time since the cluster was in this state, or 0 if it is unknown.
+    """
 
     revision: int
     keys: Mapping[bytes, KeyVersion]
     ttl_seconds: Mapping[int, int]
+    kubernetes_leases: Collection[int] = ()
+    age_seconds: float = 0.0
 
     @property
     def holders_digest(self) -> str:
@@ -63,9 +83,24 @@ class LeasedKeys:
         holders = sorted((key, v.lease, v.create_revision) for key, v in self.keys.items() if not self.is_data(key))
         return hashlib.sha256(repr(holders).encode()).hexdigest()
 
-    def is_data(self, key: bytes) -> bool:
+    @property
+    def lock_leases(self) -> dict[int, int]:
+        """The TTL of each lease with which a client may hold or take a lock."""
+        if self.kubernetes_leases and not self.keys:  # An API server leaves leases without keys.
+            return {}
+        return {
+            lease: seconds
+            for lease, seconds in self.ttl_seconds.items()
+            if seconds <= MAX_LOCK_TTL_SECONDS and lease not in self.kubernetes_leases
+        }
+
+    def ttl_of(self, key: bytes) -> int:
+        """Return 0 if the key has no lease in this state."""
         version = self.keys.get(key)
-        return version is not None and self.ttl_seconds[version.lease] > MAX_LOCK_TTL_SECONDS
+        return self.ttl_seconds[version.lease] if version is not None else 0
+
+    def is_data(self, key: bytes) -> bool:
+        return self.ttl_of(key) > MAX_LOCK_TTL_SECONDS
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,8 +110,6 @@ class NewerLeases:
     Attributes:
         changes: Its history, newest first. It is read only if a key has disappeared.
         restored_keys: The changed keys that exist at the restore point, with or without a lease.
-        has_all_leases: Whether a missing lease has ended. The change log knows only the leases that have keys, and a
-            recovery discards leases.
         is_final: Whether no lock can change hands unnoticed between this state and the start of the new cluster.
     """
 
@@ -84,8 +117,15 @@ class NewerLeases:
     changes: Iterable[KeyVersion] = ()
     compact_revision: int = 0
     restored_keys: Collection[bytes] = ()
-    has_all_leases: bool = True
     is_final: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class LeaseEdits:
+    """The records to append to the restore point, and the new TTL of leases. A TTL of 0 ends a lease."""
+
+    records: Sequence[KeyVersion] = ()
+    ttl_seconds: Mapping[int, int] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -95,10 +135,14 @@ class _History:
     changed: set[bytes] = field(default_factory=set)
     taken_over: set[bytes] = field(default_factory=set)
     deleted_alone: set[bytes] = field(default_factory=set)
+    joined_queues: set[bytes] = field(default_factory=set)
 
 
 def is_lock_key(version: KeyVersion) -> bool:
-    """Return whether the key ends with its lease ID, as in etcd's own locks and elections (client/v3/concurrency)."""
+    """Return whether the key ends with its lease ID, as in etcd's own locks and elections (client/v3/concurrency).
+
+    The keys of such a lock form a queue in one folder, in the order of their create revisions.
+    """
     return version.key.endswith(b"/%x" % version.lease)
 
 
@@ -107,40 +151,65 @@ def folder_of(key: bytes) -> bytes:
 
 
 def decide_leases(restored: LeasedKeys, newer: NewerLeases | None) -> list[LeaseDecision]:
-    if newer is None:
-        return [LeaseDecision(key, LeaseState.UNKNOWN, is_data=restored.is_data(key)) for key in restored.keys]
-    acquired = {key: version for key, version in newer.leased.keys.items() if key not in restored.keys}
-    states = dict(_states_of_restored_keys(restored, newer, acquired.values()))
-    states |= dict.fromkeys(acquired, LeaseState.ACQUIRED)
-    data = {key for key in states if restored.is_data(key) or newer.leased.is_data(key)}
-    lost = {key for key, state in states.items() if state in (LeaseState.CHANGED_HANDS, LeaseState.ENDED)} - data
-    candidates = [version for key, version in acquired.items() if key not in data and key not in newer.restored_keys]
-    followed = lost | _successors(newer.leased, candidates, lost, since=restored.revision) if newer.is_final else lost
-    # Removing only the old key would free a lock that a newer key still holds.
-    discarded = (version for key, version in acquired.items() if key not in followed)
-    taken_locks = {folder_of(version.key) for version in discarded if is_lock_key(version)}
-    followed -= {key for key in lost if is_lock_key(restored.keys[key]) and folder_of(key) in taken_locks}
-    return [LeaseDecision(key, state, key in followed, key in data) for key, state in states.items()]
+    states = dict(_find_states(restored, newer)) if newer else dict.fromkeys(restored.keys, LeaseState.UNKNOWN)
+    known = _keys_with_known_holders(states, restored, newer) if newer and newer.is_final else set()
+    return [_decide(key, state, restored, newer, is_known=key in known) for key, state in states.items()]
 
 
-def _states_of_restored_keys(
-    restored: LeasedKeys, newer: NewerLeases, acquired: Iterable[KeyVersion]
-) -> Iterator[tuple[bytes, LeaseState]]:
+def _keys_with_known_holders(
+    states: Mapping[bytes, LeaseState], restored: LeasedKeys, newer: NewerLeases
+) -> set[bytes]:
+    """A place in a queue is a create revision, which can be kept only if it follows the restore point.
+
+    Otherwise, the client must lose its whole lease, because that is how it notices the loss.
+    """
+    moved = (version for key, version in newer.leased.keys.items() if states[key] is not LeaseState.HELD)
+    displaced = {v.lease for v in moved if is_lock_key(v) and v.create_revision <= restored.revision}
+    lost = {key for key, version in newer.leased.keys.items() if version.lease in displaced}
+    return {key for key, state in states.items() if state is not LeaseState.UNKNOWN} - lost
+
+
+def _decide(
+    key: bytes, state: LeaseState, restored: LeasedKeys, newer: NewerLeases | None, *, is_known: bool
+) -> LeaseDecision:
+    ttl_seconds = max(restored.ttl_of(key), newer.leased.ttl_of(key) if newer else 0)
+    if ttl_seconds > MAX_LOCK_TTL_SECONDS:
+        return LeaseDecision(key, state, is_data=True)
+    if newer and state is LeaseState.ACQUIRED and key in newer.restored_keys:
+        return LeaseDecision(key, state)  # The restore point has a permanent value, which no client can take.
+    if is_known:
+        return LeaseDecision(key, state, follows_newer_state=state not in (LeaseState.HELD, LeaseState.DELETED))
+
+    last_seen = newer.leased if newer and state is LeaseState.HELD else restored
+    old = restored.keys.get(key)
+    has_value = old is not None and old.value not in (b"", BLOCKED_VALUE) and not is_lock_key(old)
+    is_outdated = state in (LeaseState.CHANGED_HANDS, LeaseState.ENDED)
+    may_be_data = has_value and not is_outdated and ttl_seconds - last_seen.age_seconds > MAX_WAIT_SECONDS
+    return LeaseDecision(key, state, blocked_seconds=ttl_seconds, may_be_data=may_be_data)
+
+
+def _find_states(restored: LeasedKeys, newer: NewerLeases) -> Iterator[tuple[bytes, LeaseState]]:
     missing = {key: version for key, version in restored.keys.items() if key not in newer.leased.keys}
     history = _read_history(missing, newer.changes, since=restored.revision)
-    contended_locks = {folder_of(version.key) for version in acquired if is_lock_key(version)}
     for key, old in restored.keys.items():
-        if (new := newer.leased.keys.get(key)) is not None:
-            has_requeued = is_lock_key(old) and new.create_revision > old.create_revision
-            yield key, LeaseState.CHANGED_HANDS if new.lease != old.lease or has_requeued else LeaseState.HELD
-        elif key not in history.changed and newer.compact_revision <= restored.revision:
-            yield key, LeaseState.UNKNOWN  # This state has never had the key, as in a cluster that was emptied.
-        elif key in history.taken_over or (newer.has_all_leases and old.lease not in newer.leased.ttl_seconds):
-            yield key, LeaseState.ENDED
-        elif is_lock_key(old) and (key in history.deleted_alone or folder_of(key) in contended_locks):
-            yield key, LeaseState.ENDED  # Unlocking deletes exactly one key, and keeps the lease.
+        if (new := newer.leased.keys.get(key)) is None:
+            yield key, _state_of_missing_key(old, newer, history, since=restored.revision)
+        elif (new.lease, new.create_revision) == (old.lease, old.create_revision):
+            yield key, LeaseState.HELD
         else:
-            yield key, LeaseState.DELETED
+            yield key, LeaseState.CHANGED_HANDS
+    yield from ((key, LeaseState.ACQUIRED) for key in newer.leased.keys if key not in restored.keys)
+
+
+def _state_of_missing_key(old: KeyVersion, newer: NewerLeases, history: _History, *, since: int) -> LeaseState:
+    is_complete = newer.compact_revision <= since
+    if is_complete and old.key not in history.changed:
+        return LeaseState.UNKNOWN  # This state has never had the key, as in a cluster that was emptied.
+    has_successor = old.key in history.taken_over or (is_lock_key(old) and folder_of(old.key) in history.joined_queues)
+    is_released = old.key in history.deleted_alone  # Unlocking deletes exactly one key, and can keep the lease.
+    if has_successor or is_released or old.lease not in newer.leased.ttl_seconds:
+        return LeaseState.ENDED
+    return LeaseState.DELETED if is_complete else LeaseState.UNKNOWN
 
 
 def _read_history(keys: Mapping[bytes, KeyVersion], changes: Iterable[KeyVersion], *, since: int) -> _History:
@@ -155,6 +224,8 @@ def _read_history(keys: Mapping[bytes, KeyVersion], changes: Iterable[KeyVersion
                 deleted.append(change.key)
             elif change.key in keys and change.lease not in (0, keys[change.key].lease):
                 history.taken_over.add(change.key)
+            elif change.lease and change.key not in keys and is_lock_key(change):
+                history.joined_queues.add(folder_of(change.key))
             if change.key in keys:
                 history.changed.add(change.key)
         if len(deleted) == 1 and deleted[0] in keys:
@@ -162,44 +233,78 @@ def _read_history(keys: Mapping[bytes, KeyVersion], changes: Iterable[KeyVersion
     return history
 
 
-def _successors(
-    newer: LeasedKeys, acquired: Iterable[KeyVersion], lost: Collection[bytes], *, since: int
-) -> set[bytes]:
-    """Return the newer keys to keep, so that their holders do not lose a lock."""
-    # Waiters are ordered by their create revisions, which can be kept only if they follow the restore point.
-    candidates = [version for version in acquired if version.create_revision > since or not is_lock_key(version)]
-    # Other lock recipes also have a key for each contender, but do not name it after its lease.
-    vacated = {folder_of(key) for key in lost if key not in newer.keys}
-    counts = Counter(folder_of(version.key) for version in candidates)
-    queues = {folder for folder in vacated if counts[folder] <= _MAX_CONTENDERS}
-    leases = {version.lease for version in candidates if is_lock_key(version) or folder_of(version.key) in queues}
-    leases |= {newer.keys[key].lease for key in lost if key in newer.keys}
-    # A client whose lease survives has no reason to create its other keys again.
-    return {version.key for version in candidates if version.lease in leases}
+def wait_seconds(restored: LeasedKeys, newer: NewerLeases | None) -> int:
+    """Return how long etcd must be down, so that the holders of locks that no state shows have given up."""
+    if newer and newer.is_final:
+        return 0
+    leases = restored.lock_leases | (newer.leased.lock_leases if newer else {})
+    return max((seconds for seconds in leases.values() if seconds <= MAX_WAIT_SECONDS), default=0)
 
 
-def lease_edits(
-    decisions: Iterable[LeaseDecision], restored: LeasedKeys, newer: NewerLeases
-) -> tuple[list[KeyVersion], dict[int, int]]:
-    """Return the records to append to the restore point, and the TTL of each lease that they use.
+def lease_edits(decisions: Sequence[LeaseDecision], restored: LeasedKeys, newer: NewerLeases | None) -> LeaseEdits:
+    """Return the edits that carry out the decisions."""
+    newer_keys = newer.leased.keys if newer else {}
+    wanted = dict(restored.keys)
+    ttl_seconds = dict(newer.leased.ttl_seconds) if newer else {}
+    placeholders = {}
+    for decision in decisions:
+        key = decision.key
+        if decision.follows_newer_state or decision.blocked_seconds:
+            wanted.pop(key, None)
+        if decision.follows_newer_state and key in newer_keys:
+            wanted[key] = newer_keys[key]
+        if decision.blocked_seconds:
+            placeholder = _placeholder(restored.keys.get(key) or newer_keys[key], seconds=decision.blocked_seconds)
+            placeholders[placeholder.key] = placeholder
+            ttl_seconds[placeholder.lease] = decision.blocked_seconds
+    # The placeholders of an earlier recovery can stay.
+    wanted |= {key: restored.keys[key] if _is_same(restored, new) else new for key, new in placeholders.items()}
+
+    used = {version.lease for version in wanted.values()}
+    added = {lease: ttl_seconds[lease] for lease in used if lease not in restored.ttl_seconds}
+    ended = dict.fromkeys(_lost_leases(decisions, restored, newer) - used, 0)
+    return LeaseEdits(list(_records(restored, wanted)), added | ended)
+
+
+def _placeholder(version: KeyVersion, *, seconds: int) -> KeyVersion:
+    """In a queue, the placeholder has its own name, because a client takes a key with its name for its own."""
+    lease = _BLOCKING_LEASES + seconds
+    key = folder_of(version.key) + b"%x" % lease if is_lock_key(version) else version.key
+    return KeyVersion(key, 0, BLOCKED_VALUE, lease=lease)
+
+
+def _is_same(restored: LeasedKeys, placeholder: KeyVersion) -> bool:
+    old = restored.keys.get(placeholder.key)
+    return old is not None and (old.lease, old.value) == (placeholder.lease, placeholder.value)
+
+
+def _lost_leases(decisions: Iterable[LeaseDecision], restored: LeasedKeys, newer: NewerLeases | None) -> set[int]:
+    """Return the leases that must end, because their clients could renew them and rely on keys that they have lost."""
+    if not (newer and newer.is_final):
+        return set(restored.lock_leases)
+    blocked = (decision.key for decision in decisions if decision.blocked_seconds)
+    taken = {state.keys[key].lease for key in blocked for state in (restored, newer.leased) if key in state.keys}
+    return {lease for lease in restored.lock_leases if lease in taken or lease not in newer.leased.ttl_seconds}
+
+
+def _records(restored: LeasedKeys, wanted: Mapping[bytes, KeyVersion]) -> Iterator[KeyVersion]:
+    """Yield the records that turn the restored keys into the wanted ones.
 
     A newer key is created at its original revision, because its holder uses that revision to release it and as a
     fencing token. The records are those that etcd would have written, because a member rebuilds its index from them
     at every start (mvcc/kvstore.go, restoreIntoIndex).
     """
     next_revision = restored.revision + 1
-    records = []
-    for key in (decision.key for decision in decisions if decision.follows_newer_state):
+    for key in dict.fromkeys((*restored.keys, *wanted)):
         old = restored.keys.get(key)
-        new = newer.leased.keys.get(key) if newer.is_final else None
+        new = wanted.get(key)
+        if new is old:
+            continue
         if old is not None and new is not None and new.create_revision <= next_revision:
-            records.append(
-                old._replace(revision=next_revision, value=new.value, version=old.version + 1, lease=new.lease)
-            )
+            yield old._replace(revision=next_revision, value=new.value, version=old.version + 1, lease=new.lease)
             continue
         if old is not None:
-            records.append(KeyVersion(key, next_revision, None))
+            yield KeyVersion(key, next_revision, None)
         if new is not None:
             revision = max(new.create_revision, next_revision)
-            records.append(new._replace(revision=revision, create_revision=revision, version=1))
-    return records, {record.lease: newer.leased.ttl_seconds[record.lease] for record in records if record.lease}
+            yield new._replace(revision=revision, create_revision=revision, version=1)

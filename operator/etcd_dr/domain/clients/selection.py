@@ -15,7 +15,7 @@ _LEASED_FOLDERS = tuple(
     for prefix in STANDARD_PREFIXES
     for folder in (b"events", b"masterleases", b"peerserverleases")
 )
-_VALUE_MARKERS = (b"k8s\0", b"k8s:enc:", COMPRESSED_PREFIX)
+_VALUE_MARKERS = (b"k8s\0", b"k8s:enc:", COMPRESSED_PREFIX, b'{"kind":"Event"', b'{"kind":"Endpoints"')
 _HEAD_BYTES = 64  # Enough for the fields between the key and the value, and for a marker.
 _COMPACTOR_KEY = b"compact_rev_key"
 
@@ -30,18 +30,22 @@ class LeaseSelector:
 
     leases: Iterable[int]
     keys: list[bytes] = field(default_factory=list)
-    _endings: dict[int, set[bytes]] = field(default_factory=dict)
+    kubernetes_leases: set[int] = field(default_factory=set)
+    _endings: dict[int, dict[bytes, int]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         for lease in self.leases:
             ending = encode_field(_LEASE_FIELD, lease)
-            self._endings.setdefault(len(ending), set()).add(ending)
+            self._endings.setdefault(len(ending), {})[ending] = lease
 
     def __call__(self, key: bytes, record: memoryview) -> bool:
         for size, endings in self._endings.items():
-            if bytes(record[-size:]) in endings and not _is_kubernetes_record(key, record):
+            if (lease := endings.get(bytes(record[-size:]))) is None:
+                continue
+            if not _is_kubernetes_record(key, record):
                 self.keys.append(key)
                 return True
+            self.kubernetes_leases.add(lease)
         return False
 
 

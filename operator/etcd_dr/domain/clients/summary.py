@@ -7,8 +7,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from etcd_dr.domain.clients.impact import ClientImpact, KeyGroup, LaterChange
-from etcd_dr.domain.clients.leases import LeaseState
-from etcd_dr.domain.text import format_count
+from etcd_dr.domain.clients.leases import BLOCKED_VALUE, LeaseState
+from etcd_dr.domain.text import format_count, format_duration
 
 MANUAL = "See `etcd-dr docs protect-other-clients`."
 CHANGES_HEADING = "The restore undoes these later changes"
@@ -18,7 +18,7 @@ _STATES: Mapping[str, str] = {
     LeaseState.CHANGED_HANDS: "Changed hands",
     LeaseState.UNKNOWN: "May have expired or changed hands",
     LeaseState.ENDED: "Expired or released",
-    LeaseState.DELETED: "Either released or deleted by mistake",
+    LeaseState.DELETED: "Deleted, but not held by another client",
     LeaseState.ACQUIRED: "Acquired later",
     LeaseState.HELD: "Still held",
 }
@@ -28,6 +28,10 @@ _EFFECTS: Mapping[str, str] = {
     LaterChange.DELETED: "recreated",
 }
 _EXACT = "If these changes are the mistake that you are undoing, add --exact."
+_BLOCKED = (
+    f"A blocked key has the value {BLOCKED_VALUE.decode()} until it expires, so that neither a former holder nor a "
+    f"second holder gets it. The clients then compete for it again. {MANUAL}"
+)
 _DANGER = (
     "Each restored lease gets a full new lifetime, so a client that has lost a lock can act as its holder again. Before "
     f"the restore, stop the clients that must not take over, such as standby databases. {MANUAL}"
@@ -45,7 +49,9 @@ def summary_sections(impact: ClientImpact, *, is_complete: bool = False) -> Iter
     if impact.may_have_leases:
         lines = [*_leased_lines(impact, limit=None if is_complete else _MAX_PREFIXES)]
         lines += (note[:1].upper() + note[1:] for note in impact.notes)
-        lines += [_EXACT] if impact.has_edits else []
+        lines += _describe_leases(impact)
+        lines += [_EXACT] if any(group.follows_newer_state for group in impact.leased) else []
+        lines += [_BLOCKED] if impact.blocked else []
         lines += [_DANGER] if impact.doubtful else []
         comparison = f", compared with {impact.compared_with}" if impact.compared_with else ""
         yield SummarySection(f"Keys with a lease{comparison}", lines, is_dangerous=bool(impact.doubtful))
@@ -54,8 +60,21 @@ def summary_sections(impact: ClientImpact, *, is_complete: bool = False) -> Iter
         yield SummarySection(CHANGES_HEADING, lines)
 
 
+def _describe_leases(impact: ClientImpact) -> Iterator[str]:
+    if impact.ended_leases and not impact.is_final:
+        yield (
+            f"The recovery ends {format_count(impact.ended_leases, 'lease')}. It cannot block a lock that is missing "
+            "from all readable data."
+        )
+    if impact.wait_seconds:
+        yield f"etcd stays down for at least {format_duration(impact.wait_seconds)}, until short leases have expired."
+
+
 def _title(group: KeyGroup, *, is_final: bool) -> str:
     state = _STATES.get(group.state, group.state)
+    if group.blocked_seconds:
+        cause = "May change hands unnoticed" if group.state == LeaseState.HELD else state
+        return f"{cause}, and is blocked for up to {format_duration(group.blocked_seconds)}"
     if group.state == LeaseState.ACQUIRED:
         return f"{state}, and {'stays with its holder' if group.follows_newer_state else 'taken from its holder'}"
     if group.state == LeaseState.HELD:
@@ -118,10 +137,16 @@ def _changed_lines(groups: Iterable[KeyGroup], *, limit: int | None) -> Iterator
 
 def markdown_sections(impact: ClientImpact) -> Iterator[str]:
     for section in summary_sections(impact, is_complete=True):
-        items = (line.replace("`", "'") for line in section.lines if line not in (_DANGER, _EXACT))
+        items = (line.replace("`", "'") for line in section.lines if line not in (_DANGER, _EXACT, _BLOCKED))
         yield f"## {section.heading}\n\n" + "\n".join(f"- `{item}`" for item in items)
 
 
 def follow_up_tasks(impact: ClientImpact) -> Iterator[str]:
+    if impact.blocked:
+        duration = format_duration(max(group.blocked_seconds for group in impact.blocked))
+        yield (
+            f"These keys are blocked for up to {duration} after the start of etcd: {format_groups(impact.blocked)}. "
+            f"Make sure that all their clients are running by then, so that the right one takes over. {MANUAL}"
+        )
     if impact.doubtful:
         yield f"Check that these keys with a lease have the right holder: {format_groups(impact.doubtful)}. {MANUAL}"

@@ -15,12 +15,12 @@ from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, J
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.v2_plan import needs_v2_consent, v2_consent_error
-from etcd_dr.domain.recovery.planning.workload_plan import deletable_nodes, require_no_destruction, with_deleted_nodes
+from etcd_dr.domain.recovery.planning.workload_plan import deletable_nodes, with_deleted_nodes
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.checks.checked_plan import CheckedSteps, make_checked_plan
-from etcd_dr.workflows.recovery.checks.consent import obtain_consents
+from etcd_dr.workflows.recovery.checks.consent import find_risks, obtain_consents
 from etcd_dr.workflows.recovery.checks.dry_run_record import record_dry_run
 from etcd_dr.workflows.recovery.checks.recipients import settle_recipients
 from etcd_dr.workflows.recovery.dialog import RecoveryDialog, RestoreRequest
@@ -60,7 +60,9 @@ def restore_cluster(
             checks.add(skipped_check("API servers", plan.kubernetes_gap))
         if request.is_dry_run and plan is not None and not checks.failures:
             severity = Severity.CRITICAL if request.yes else Severity.WARNING
-            checks.add(*(with_override(risk.as_check(severity), plan) for risk in _find_risks(selection.session, plan)))
+            with checks.attempt("plan"):
+                risks = _find_risks(selection.session, plan)
+                checks.add(*(with_override(risk.as_check(severity), plan) for risk in risks))
         if request.is_dry_run or plan is None:
             verified = record_dry_run(selection, checks, checked, dialog)
             snapshots = selection.overview.result.gathered.snapshots
@@ -81,9 +83,7 @@ def _obtain_consent(
 ) -> Plan:
     """Return the confirmed plan, with the optional changes to which the user has agreed."""
     _obtain_v2_consent(plan, request, dialog)
-    if request.yes:
-        require_no_destruction(plan)
-    else:
+    if not request.yes:
         plan = session.platform_checks.obtain_consent(plan, checked.facts, dialog)
         if (nodes := deletable_nodes(plan)) and dialog.ask_to_delete_nodes(nodes):
             plan = with_deleted_nodes(plan, nodes)
@@ -93,7 +93,7 @@ def _obtain_consent(
 
 def _find_risks(session: RecoverySession, plan: Plan) -> list[Risk]:
     position = RecoveryPosition(plan, JournalProgress.of(()))
-    return session.platform_checks.find_risks(position, lambda: session.for_plan(plan).ports())
+    return find_risks(session, position, lambda: session.for_plan(plan).ports())
 
 
 def _accept_risks(
@@ -122,9 +122,7 @@ def run_saved_plan(
         dialog.show_plan(plan)
     consents = _accept_risks(session, plan, request, dialog)
     _obtain_v2_consent(plan, request, dialog)
-    if request.yes:
-        require_no_destruction(plan)
-    else:
+    if not request.yes:
         dialog.confirm_plan(plan)
     return _execute(session, plan, CheckedSteps(), request, dialog, consents=consents)
 

@@ -12,6 +12,7 @@ from dataclasses import replace
 from datetime import datetime
 
 from etcd_dr.domain.auth_users import PASSWORD_CHECK
+from etcd_dr.domain.clients.impact import LEASES_CHECK
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.members.urls import url_host_port
@@ -58,7 +59,7 @@ def ignorable_checks() -> frozenset[str]:
     platform_rules = (platform.checks for platform in PLATFORMS.values())
     return shared.union(
         _UNREADABLE_DATA,
-        {PASSWORD_CHECK},
+        {PASSWORD_CHECK, LEASES_CHECK},
         *_CODES_BY_REPAIR.values(),
         *(rules.checked_findings | rules.blocking_differences | rules.blocking_checks for rules in platform_rules),
     )

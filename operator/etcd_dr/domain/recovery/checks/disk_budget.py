@@ -192,7 +192,7 @@ class _Forecast:
             size_bytes = self._source_bytes * (len(builds) - 1)
             description = "the members' copies of the download"
             yield DiskUser(description, workspace, size_bytes, fetches[0], builds[0] - 1, held.early_copy_bytes)
-        for phase in self._phases(steps.ProtectWorkloads):
+        for phase in self._phases(steps.ProtectWorkloads) if self._phases(steps.FetchSnapshot) else ():
             yield DiskUser("the newer data for the comparison", workspace, self._current_bytes, phase, phase)
         yield from self._built_users(workspace, builds[0])
         # etcdutl preallocates a second WAL file for a moment (server/storage/wal, filePipeline). All builds except the

@@ -49,7 +49,7 @@ from etcd_dr.domain.recovery.plan import (
     SourceChoice,
 )
 from etcd_dr.domain.recovery.planning.step_list import StepList
-from etcd_dr.domain.recovery.planning.workload_plan import protection_fields
+from etcd_dr.domain.recovery.planning.workload_plan import protection_fields, rebuild_protection_fields
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.domain.text import format_timestamp
 from etcd_dr.hints import ShellCommand, combine_problems, format_flags, hint
@@ -203,7 +203,7 @@ class NewClusterSpec:
 
     `survivor` is None if the source is a snapshot. `replaced_cluster_id` is set if the old cluster is still serving
     requests. The user must complete `manual_steps` before anything is stopped. The nodes in `late_nodes` can receive
-    data only after etcd has been stopped.
+    data only after etcd has been stopped. `has_all_writes` is true if the survivor is known to have missed no write.
     """
 
     source: SourceChoice
@@ -223,6 +223,7 @@ class NewClusterSpec:
     is_kubernetes: bool = False
     source_cluster_id: str = ""
     is_exact: bool = False
+    has_all_writes: bool = False
     late_nodes: frozenset[str] = frozenset()
 
 
@@ -300,6 +301,7 @@ def install_new_data(plan: StepList, spec: NewClusterSpec) -> None:
     if _is_fetched_after_stop(plan.assessment, spec):
         late = list(members)
         add_fetch_step(plan, spec)
+        add_protection_step(plan, spec)
         plan.start_phase()
         add_build_steps(plan, spec)
     upload_source(plan, late)
@@ -355,6 +357,8 @@ def add_protection_step(plan: StepList, spec: NewClusterSpec) -> None:
             source_cluster_id=spec.source_cluster_id,
         )
         plan.add(steps.ProtectWorkloads, **fields)
+    elif not spec.has_all_writes:
+        plan.add(steps.ProtectWorkloads, **rebuild_protection_fields(plan.assessment, is_exact=spec.is_exact))
 
 
 def _required_local_bytes(assessment: Assessment, spec: NewClusterSpec) -> int:

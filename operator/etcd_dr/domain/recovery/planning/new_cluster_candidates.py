@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from etcd_dr.domain.clients.summary import MANUAL
 from etcd_dr.domain.cluster_fingerprint import ClusterMatch
 from etcd_dr.domain.health.leftovers import format_offers
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
@@ -240,7 +239,6 @@ def _rebuild_candidate(
         first=preconditions,
         reasons=_flatten_nonempty(
             choice.reasons,
-            _describe_lock_risk(situation, survivor, is_behind=bool(missing.at_least)),
             unreadable_member_notes(choice),
             _compare_with_store(assessment, survivor, snapshot_choice),
             (situation.rebuild_compatibility.note, describe_histories(assessment)),
@@ -248,16 +246,6 @@ def _rebuild_candidate(
         ),
         loss=with_diverged_data(loss, assessment),
     )
-
-
-def _describe_lock_risk(
-    situation: RecoverySituation, survivor: MemberAssessment, *, is_behind: bool
-) -> tuple[str, ...]:
-    """Warn if the survivor is known to lag, or may have stopped long before the other members."""
-    rules = situation.assessment.platform.planning
-    if (survivor.is_live and not is_behind) or rules.stores_kubernetes(situation.assessment):
-        return ()
-    return (f"if {survivor.name} has missed a handover, a lock returns to its former holder. {MANUAL}",)
 
 
 def _confirm_rebuild(options: PlanOptions, source: MemberAssessment, *, because: str) -> Preconditions:

@@ -556,4 +556,5 @@ def _define_new_cluster(
         is_kubernetes=snapshot is not None and not has_only_plain_keys(snapshot),
         source_cluster_id=(snapshot.manifest.source.cluster_id or "") if snapshot is not None else "",
         is_exact=situation.options.exact,
+        has_all_writes=candidate.loss.revisions == 0 and not assessment.has_quorum,
     )

@@ -1,4 +1,4 @@
-"""Adds the protection of workloads and locks to a plan, and decides when their consequences need the user's consent."""
+"""Adds the protection of workloads and locks to a plan."""
 
 from __future__ import annotations
 
@@ -14,10 +14,8 @@ from etcd_dr.domain.recovery.data_loss.discarded_writes import DiscardedWrites
 from etcd_dr.domain.recovery.execution.journal import MAX_PLAN_BYTES
 from etcd_dr.domain.recovery.plan import Plan, api_server_nodes, restore_namespace_command
 from etcd_dr.domain.recovery.steps import ComparedMember, Preflight, ProtectWorkloads, StopEtcd
-from etcd_dr.domain.text import format_count
-from etcd_dr.domain.workloads.impact import DATA_DESTRUCTION_CHECK, AffectedObject, EffectCode, WorkloadImpact
-from etcd_dr.domain.workloads.summary import format_objects
-from etcd_dr.errors import CheckFailed, RecoveryError
+from etcd_dr.domain.workloads.impact import EffectCode, WorkloadImpact
+from etcd_dr.errors import RecoveryError
 from etcd_dr.hints import ShellCommand, hint
 
 _MAX_COMPARED_BYTES = 100_000_000  # This takes 8 s over a 100 Mbit/s link.
@@ -44,9 +42,22 @@ def protection_fields(
         "follows_recovery": bool(source_cluster_id and cluster_id) and source_cluster_id != cluster_id,
     }
     if not is_kubernetes:
-        title = "record the holders of locks" if is_exact else "keep locks with their holders"
+        title = "record the holders of locks" if is_exact else "protect the locks"
         return fields | {"title": title, "why": "a client that finds its old lock acts as the holder again"}
     return fields | ({"title": "record the effects on workloads"} if is_exact else {})
+
+
+def rebuild_protection_fields(assessment: Assessment, *, is_exact: bool) -> dict[str, Any]:
+    """Return the fields of `ProtectWorkloads` for a rebuild from a member that may have missed writes."""
+    return {
+        "members": (),
+        "serving_member": _serving_member(assessment),
+        "control_plane": (),
+        "is_exact": is_exact,
+        "is_kubernetes": False,
+        "title": "record the holders of locks" if is_exact else "block the locks of clients other than Kubernetes",
+        "why": "the member may have missed a handover, and a client that finds its old lock acts as the holder again",
+    }
 
 
 def _compared_members(assessment: Assessment) -> list[ComparedMember]:
@@ -131,55 +142,10 @@ def with_deleted_nodes(plan: Plan, names: Sequence[str]) -> Plan:
     return plan.model_copy(update={"steps": tuple(steps)})
 
 
-def require_no_destruction(plan: Plan) -> None:
-    """Raise CheckFailed if a plan that nobody has reviewed would delete data outside etcd."""
-    _raise_if_any(plan.workloads.destroyed if plan.workloads is not None else (), plan)
-
-
-def require_confirmed_impact(plan: Plan, actual: WorkloadImpact) -> None:
-    """Raise an error if the restore would now be more harmful than the confirmed plan has stated."""
-    confirmed = plan.workloads or WorkloadImpact()
-    if actual.destroyed_digest != confirmed.destroyed_digest:
-        _raise_if_any([affected for affected in actual.destroyed if affected not in confirmed.destroyed], plan)
-    missing = _subjects(confirmed.edits) - _subjects(actual.edits)
-    count = len(missing) if confirmed.withheld is None else confirmed.withheld.edits - len(actual.edits)
-    if actual.notes and count > 0:
-        edits = [edit for edit in confirmed.edits if _subjects([edit]) <= missing]
-        # The message is stored in the journal, so only the next step has the names.
+def require_examined_leases(plan: Plan, actual: ClientImpact) -> None:
+    """Raise an error if locks could return to their former holders, because the data can no longer be examined."""
+    if plan.clients is not None and plan.clients.leased and not actual.is_examined:
         raise RecoveryError(
-            f"cannot make the confirmed changes to {format_count(count, 'object')}: {actual.notes[0]}",
-            next_step=f"No data was replaced. The changes concern {format_objects(edits, count=count)}. If the cause "
-            "persists, abort the recovery and start again.",
-        )
-
-
-def require_confirmed_holders(plan: Plan, actual: ClientImpact) -> None:
-    """Raise an error if locks would return to their former holders, because the confirmed state is now unreadable."""
-    confirmed = plan.clients or ClientImpact()
-    if confirmed.has_edits and actual.notes and actual.compared_with != confirmed.compared_with:
-        raise RecoveryError(
-            f"cannot keep the locks with their current holders: {actual.notes[0]}",
+            f"cannot protect the keys with a lease: {actual.notes[0]}",
             next_step="No data was replaced. If the cause persists, abort the recovery and start again.",
-        )
-
-
-def endangers_more(impact: WorkloadImpact, *, than: WorkloadImpact) -> bool:
-    return bool(
-        _subjects(impact.edits) - _subjects(than.edits) or _subjects(impact.destroyed) - _subjects(than.destroyed)
-    )
-
-
-def _subjects(objects: Iterable[AffectedObject]) -> set[tuple[str, ...]]:
-    return {(affected.etcd_prefix, affected.resource, affected.namespace, affected.name) for affected in objects}
-
-
-def _raise_if_any(destroyed: Sequence[AffectedObject], plan: Plan) -> None:
-    if destroyed and DATA_DESTRUCTION_CHECK not in plan.ignored_checks:
-        raise CheckFailed(
-            f"after the restore, Kubernetes could delete {format_count(len(destroyed), 'object')}, including any data "
-            "outside etcd",
-            subject=f"check {DATA_DESTRUCTION_CHECK}",
-            next_step=f"To keep {format_objects(destroyed)}, choose a restore point from before the deletion began. To "
-            f"accept the deletion, start again with --ignore-check {DATA_DESTRUCTION_CHECK}.",
-            context={"checks": DATA_DESTRUCTION_CHECK},
         )

@@ -149,9 +149,10 @@ def check_plan(
 def add_consequences(selection: Selection, plan: Plan, checked: CheckedSteps, dialog: PlanningDialog) -> Plan:
     """Return the plan with its consequences. They are not a check, because they are never a fault."""
     options = selection.choice.options
-    if checked.download_id not in checked.entries:
+    is_rebuild = plan.method is RecoveryMethod.REBUILD
+    if plan.protection_step is None or not (is_rebuild or checked.download_id in checked.entries):
         return plan
-    with dialog.waiting_for("compare the restore point with the newest state"):
+    with dialog.waiting_for("look for locks" if is_rebuild else "compare the restore point with the newest state"):
         ports = selection.session.ports()
         return preview_workloads(plan, selection.overview.assessment, options, ports, is_fetched=True)
 

@@ -8,6 +8,7 @@ The gate checks the plan's assumptions (`domain/recovery/execution/assumptions.p
    only their data directories, and a small database with locks. The other checks use the assessment that made the plan.
 
 Before each phase that replaces something, it also requires the user's consent to the platform's risks (`risks.py`).
+Before the first node gets the new data, it waits until the short leases of the old cluster have expired.
 
 After a harmless change, the gate marks the stale parts of the preparation in the journal, and the executor repeats them.
 """
@@ -20,6 +21,7 @@ from types import UnionType
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.recovery.checks.leases import find_lease_risks, remaining_wait_seconds
 from etcd_dr.domain.recovery.checks.risks import raise_unless_ignored
 from etcd_dr.domain.recovery.execution.assumptions import AssumptionCheck
 from etcd_dr.domain.recovery.execution.journal import STALE_FACT, EntryKind, StepFacts
@@ -36,6 +38,7 @@ from etcd_dr.domain.recovery.steps import (
     UploadSource,
 )
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP, SAFETY_FACTOR
+from etcd_dr.domain.text import format_duration
 from etcd_dr.errors import NodeUnreachable, PlanStale
 from etcd_dr.hints import ShellCommand, hint, problem_advice
 from etcd_dr.workflows.platforms import platform_steps
@@ -108,10 +111,31 @@ class Gate:
         if disruption is Disruption.REPLACE:
             execution = self._execution
             raise_unless_ignored(platform_steps(execution.plan.platform).find_risks(execution), execution.position)
+        if disruption > Disruption.NONE:
+            self._require_consent_to_block()
+        if any(step.installed_member for step in phase):
+            self._await_leases()
         self._has_switched |= disruption >= Disruption.STOP
         self._is_observation_current &= all(step.id in self._execution.checked for step in phase)
         self._stopped_nodes += [step.node for step in phase if isinstance(step, StopEtcd)]
         return True
+
+    def _require_consent_to_block(self) -> None:
+        """The user has been asked about the keys that the plan names, but the protection step can find others."""
+        execution = self._execution
+        planned = execution.plan.clients
+        if planned is None or not planned.possible_data:
+            risks = [risk for risk in find_lease_risks(execution.position) if not risk.consents <= execution.consents]
+            raise_unless_ignored(risks, execution.position)
+
+    def _await_leases(self) -> None:
+        execution = self._execution
+        seconds = remaining_wait_seconds(
+            execution.position, execution.recorder.entries, now=execution.context.clock.now()
+        )
+        if seconds and not execution.position.has_installed_data:
+            execution.ports.on_wait(f"the leases of the old cluster expire in {format_duration(seconds)}")
+            execution.ports.pause(seconds)
 
     def _is_needed(self) -> bool:
         position = self._execution.position

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 
@@ -13,32 +13,40 @@ from etcd_dr import boltdb
 from etcd_dr.boltdb.live_index import LiveIndex, LiveRecordMap, Select, open_index
 from etcd_dr.boltdb.peek import FileVersions
 from etcd_dr.domain.clients.impact import ClientImpact, KeyGroup, LaterChange, group_by_prefix, group_leased_keys
-from etcd_dr.domain.clients.leases import LeasedKeys, LeaseState, NewerLeases, decide_leases, lease_edits
+from etcd_dr.domain.clients.leases import (
+    LeaseDecision,
+    LeasedKeys,
+    LeaseEdits,
+    NewerLeases,
+    decide_leases,
+    lease_edits,
+    wait_seconds,
+)
 from etcd_dr.domain.clients.selection import LeaseSelector, outside_kubernetes
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.object_keys import ClusterKeys
 from etcd_dr.domain.protobuf import parse_protobuf, to_int64
 
 _TTL_FIELD = 2  # In leasepb.Lease.
-_MAX_FINAL_KEYS = 25_000
-"""Comparing more keys during the downtime would take long enough for clients to give up their leases."""
 
 
 @dataclass(frozen=True)
 class IndexedState:
-    """An open database. Its index has selected at least the keys in `leased`."""
+    """An open database. Its index has selected at least the keys that `leased` has collected."""
 
     index: LiveIndex
     versions: FileVersions
     ttl_seconds: Mapping[int, int]
-    leased: Sequence[bytes]
+    leased: LeaseSelector
     stop: Callable[[], object]
+    age_seconds: float
 
-    def leased_keys(self, clusters: Sequence[ClusterKeys]) -> LeasedKeys:
+    def leased_keys(self, clusters: Sequence[ClusterKeys] = ()) -> LeasedKeys:
         records = LiveRecordMap(self.index, self.index.selected, stop=self.stop)
-        versions = (records[key] for key in outside_kubernetes(self.leased, clusters))
-        keys = {version.key: version for version in versions if version.lease in self.ttl_seconds}
-        return LeasedKeys(self.versions.revision, keys, self.ttl_seconds)
+        versions = {key: version for key in self.leased.keys if (version := records[key]).lease in self.ttl_seconds}
+        keys = {key: versions.pop(key) for key in outside_kubernetes(list(versions), clusters)}
+        kubernetes_leases = self.leased.kubernetes_leases | {version.lease for version in versions.values()}
+        return LeasedKeys(self.versions.revision, keys, self.ttl_seconds, kubernetes_leases, self.age_seconds)
 
     def changes(self) -> Iterator[KeyVersion]:
         for change in self.versions.changes():
@@ -47,7 +55,9 @@ class IndexedState:
 
 
 @contextmanager
-def open_state(path: Path, *, select: Select | None = None, stop: Callable[[], object]) -> Iterator[IndexedState]:
+def open_state(
+    path: Path, *, select: Select | None = None, stop: Callable[[], object], age_seconds: float = 0.0
+) -> Iterator[IndexedState]:
     """Index a database. Raises SnapshotDamaged or FileUnreadable."""
     ttl_seconds = {
         to_int64(int.from_bytes(name)): parse_protobuf(lease).integers.get(_TTL_FIELD, 0)
@@ -62,7 +72,7 @@ def open_state(path: Path, *, select: Select | None = None, stop: Callable[[], o
         open_index(path, select=select_any, stop=stop) as index,
         boltdb.open_versions(path, in_place=False) as versions,
     ):
-        yield IndexedState(index, versions, ttl_seconds, leased.keys, stop)
+        yield IndexedState(index, versions, ttl_seconds, leased, stop, age_seconds)
 
 
 @dataclass(frozen=True)
@@ -83,30 +93,37 @@ class StateDifference:
 
 @dataclass(frozen=True, slots=True)
 class ClientComparison:
-    """`writes` are the records to append to the restore point. `ttl_seconds` has the leases that they use.
-
-    `holders_digest` identifies the holders in the newer state, if it is final.
-    """
+    """`final_state` has the holders in the newer state, if the edits rely on them."""
 
     impact: ClientImpact = field(default_factory=ClientImpact)
-    writes: Sequence[KeyVersion] = ()
-    ttl_seconds: Mapping[int, int] = field(default_factory=dict)
-    holders_digest: str = ""
+    edits: LeaseEdits = field(default_factory=LeaseEdits)
+    final_state: LeasedKeys | None = None
 
 
-def examine_leases(restored: IndexedState, clusters: Sequence[ClusterKeys]) -> ClientComparison:
-    """Return the result for a restore point that has no newer state."""
-    return ClientComparison(ClientImpact(leased=group_leased_keys(decide_leases(restored.leased_keys(clusters), None))))
+def decide_clients(restored: LeasedKeys, newer: NewerLeases | None, *, is_exact: bool) -> ClientComparison:
+    decisions = decide_leases(restored, newer)
+    final_state = newer.leased if newer and newer.is_final else None
+    if is_exact:
+        unchanged = (LeaseDecision(decision.key, decision.state, is_data=decision.is_data) for decision in decisions)
+        return ClientComparison(ClientImpact(is_final=final_state is not None, leased=group_leased_keys(unchanged)))
+    edits = lease_edits(decisions, restored, newer)
+    impact = ClientImpact(
+        is_final=final_state is not None,
+        leased=group_leased_keys(decisions),
+        ended_leases=list(edits.ttl_seconds.values()).count(0),
+        wait_seconds=wait_seconds(restored, newer),
+    )
+    return ClientComparison(impact, edits, final_state)
+
+
+def examine_survivor(path: Path, *, is_exact: bool, stop: Callable[[], object]) -> ClientComparison:
+    """Return the result for the data of a member that may have missed writes. Raises SnapshotDamaged or FileUnreadable."""
+    with open_state(path, stop=stop) as state:
+        return decide_clients(state.leased_keys(), None, is_exact=is_exact)
 
 
 def compare_clients(
-    difference: StateDifference,
-    clusters: Sequence[ClusterKeys],
-    *,
-    description: str,
-    has_all_leases: bool,
-    can_be_final: bool,
-    is_exact: bool,
+    difference: StateDifference, clusters: Sequence[ClusterKeys], *, description: str, is_final: bool, is_exact: bool
 ) -> ClientComparison:
     restored = difference.restored.leased_keys(clusters)
     newer = NewerLeases(
@@ -114,22 +131,13 @@ def compare_clients(
         changes=difference.newer.changes(),
         compact_revision=difference.newer.versions.compact_revision,
         restored_keys=difference.old_rows,
-        has_all_leases=has_all_leases,
-        is_final=can_be_final and max(len(difference.restored.index), len(difference.newer.index)) <= _MAX_FINAL_KEYS,
+        is_final=is_final,
     )
-    decisions = decide_leases(restored, newer)
-    if is_exact:
-        decisions = [decision._replace(follows_newer_state=False) for decision in decisions]
-    leased = {decision.key for decision in decisions if decision.state is not LeaseState.HELD}
+    comparison = decide_clients(restored, newer, is_exact=is_exact)
+    leased = restored.keys.keys() | newer.leased.keys.keys()
     changed = outside_kubernetes((difference.old_rows.keys() | difference.new_rows.keys()) - leased, clusters)
-    impact = ClientImpact(
-        compared_with=description,
-        is_final=newer.is_final,
-        leased=group_leased_keys(decisions),
-        changed=_group_changes(changed, difference),
-    )
-    writes, ttl_seconds = lease_edits(decisions, restored, newer)
-    return ClientComparison(impact, writes, ttl_seconds, newer.leased.holders_digest if newer.is_final else "")
+    update = {"compared_with": description, "changed": _group_changes(changed, difference)}
+    return replace(comparison, impact=comparison.impact.model_copy(update=update))
 
 
 def _group_changes(keys: Sequence[bytes], difference: StateDifference) -> tuple[KeyGroup, ...]:

@@ -6,8 +6,8 @@ a note, because it must not prevent the recovery.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import cache
@@ -35,7 +35,7 @@ from etcd_dr.workflows.recovery.steps.compare_clients import (
     IndexedState,
     StateDifference,
     compare_clients,
-    examine_leases,
+    decide_clients,
     open_state,
 )
 from etcd_dr.workflows.recovery.steps.disk_budget import guard_workspace_writes
@@ -83,14 +83,46 @@ def compare_workloads(
     keys = AtRestKeys(execution)
     selector = RecordSelector(keys.decrypt)
     problems: list[str] = []
+    stop = execution.context.raise_if_cancelled
+    age_seconds = _seconds_since(_restore_time(execution.plan), execution)
     with (
         _noting_failure(problems, "cannot examine the restore point"),
-        open_state(source_file(execution), select=selector, stop=execution.context.raise_if_cancelled) as restored,
+        open_state(source_file(execution), select=selector, stop=stop, age_seconds=age_seconds) as restored,
     ):
         return _Comparer(
             step, execution, restored, selector, keys, reserved_bytes=reserved_bytes, lists_workloads=lists_workloads
         ).compare()
     return Comparison.failed(execution.plan, problems[0])
+
+
+def read_final_holders(step: ProtectWorkloads, execution: RecoveryExecution) -> str:
+    """Return the `holders_digest` of the member that has stopped last, or "" if its data cannot be read."""
+    members = [step.serving_member] if step.serving_member else [m for m in step.members if m.is_current]
+    state = member_state(max(members, key=lambda member: execution.final_revisions.get(member.node, 0)), execution)
+    with (
+        _noting_failure([], state.description),
+        _open_newer(state, execution, reserved_bytes=MARGIN_BYTES, stop=execution.context.raise_if_cancelled) as newer,
+    ):
+        return newer.leased_keys().holders_digest
+    return ""
+
+
+@contextmanager
+def _open_newer(
+    state: NewerState, execution: RecoveryExecution, *, reserved_bytes: int, stop: Callable[[], object]
+) -> Iterator[IndexedState]:
+    with ExitStack() as stack:
+        files = stack.enter_context(execution.workspace.open_download(early_copies=()))
+        file = files.begin_file(execution.workspace.path("source", "newer.db"), overwrite=True)
+        stack.callback(file.abort)
+        save = guard_workspace_writes(execution.ports.workspaces, file.write, reserved_bytes=reserved_bytes)
+
+        def write(block: bytes) -> None:
+            stop()
+            save(block)
+
+        state.download(file, write)
+        yield stack.enter_context(open_state(file.path, stop=stop, age_seconds=_seconds_since(state.at, execution)))
 
 
 @contextmanager
@@ -106,6 +138,10 @@ def _noting_failure(problems: list[str], description: str) -> Iterator[None]:
 def _restore_time(plan: Plan) -> datetime:
     restore_point = plan.chosen.restore_point
     return restore_point.at if restore_point is not None else SnapshotId.parse(plan.facts.snapshot_id).taken_at
+
+
+def _seconds_since(time: datetime, execution: RecoveryExecution) -> float:
+    return max(0.0, (execution.context.clock.now() - time).total_seconds())
 
 
 class _Comparer:
@@ -151,7 +187,7 @@ class _Comparer:
                 if execution.context.clock.monotonic() > self._expires_at:
                     break
         self._problems.append(_NO_NEWER_STATE)
-        clients = examine_leases(self._restored, self._clusters)
+        clients = decide_clients(self._restored.leased_keys(self._clusters), None, is_exact=self._step.is_exact)
         until = _restore_time(execution.plan)
         return self._analyze(
             ComparedRecords(self._selected, find_restored=self._find_restored),
@@ -162,7 +198,7 @@ class _Comparer:
 
     def _compare_with_other_cluster(self, clients: ClientComparison) -> ClientComparison:
         """If the clients have taken their locks again in an emptied cluster, it knows the holders best."""
-        if self._step.serving_member is None or not clients.impact.leased:
+        if self._step.serving_member is None or (self._clusters and not clients.impact.leased):
             return clients
         state = member_state(self._step.serving_member, self._execution)
         with _noting_failure(self._problems, f"not compared with {state.description}"), self._open(state) as newer:
@@ -179,22 +215,8 @@ class _Comparer:
         if context.clock.monotonic() > self._expires_at:
             raise RecoveryError(f"the comparison took longer than {format_duration(self._max_seconds)}")
 
-    @contextmanager
-    def _open(self, state: NewerState) -> Iterator[IndexedState]:
-        execution = self._execution
-        with ExitStack() as stack:
-            files = stack.enter_context(execution.workspace.open_download(early_copies=()))
-            path = execution.workspace.path("source", "newer.db")
-            file = files.begin_file(path, overwrite=True)
-            stack.callback(file.abort)
-            save = guard_workspace_writes(execution.ports.workspaces, file.write, reserved_bytes=self._reserved_bytes)
-
-            def write(block: bytes) -> None:
-                self._stop()
-                save(block)
-
-            state.download(file, write)
-            yield stack.enter_context(open_state(file.path, stop=self._stop))
+    def _open(self, state: NewerState) -> AbstractContextManager[IndexedState]:
+        return _open_newer(state, self._execution, reserved_bytes=self._reserved_bytes, stop=self._stop)
 
     def _compare_with(self, state: NewerState) -> Comparison:
         with self._open(state) as newer:
@@ -235,8 +257,7 @@ class _Comparer:
             difference,
             self._clusters,
             description=state.description,
-            has_all_leases=state.has_all_leases and not self._step.follows_recovery,
-            can_be_final=state.is_current and can_compare_after_stop(self._execution.plan),
+            is_final=state.is_current and can_compare_after_stop(self._execution.plan),
             is_exact=self._step.is_exact,
         )
 

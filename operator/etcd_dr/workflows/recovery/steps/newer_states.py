@@ -35,7 +35,6 @@ class NewerState:
         download: Fills a file by calling the given function, which enforces the time limit.
         flags: Select the state in `objects restore`, if it is in the store.
         snapshot_id: Set if the state is a stored snapshot.
-        has_all_leases: False for the change log, which has no record of a lease that has no keys.
     """
 
     description: str
@@ -45,7 +44,6 @@ class NewerState:
     is_current: bool = False
     flags: str = ""
     snapshot_id: str = ""
-    has_all_leases: bool = True
 
 
 def list_newer_states(
@@ -111,7 +109,7 @@ def _stored_states(execution: RecoveryExecution, revision: int) -> Iterator[Newe
     if end is not None and end.segments and (last := end.segments[-1].name.last) > revision:
         description = f"the change log up to {format_timestamp(end.at)}"
         download = partial(_download_stored, end, execution)
-        yield NewerState(description, last, end.at, download, flags=f"--revision {last}", has_all_leases=False)
+        yield NewerState(description, last, end.at, download, flags=f"--revision {last}")
 
 
 def _download_stored(point: RestorePoint, execution: RecoveryExecution, file: PartialFile, write: _Write) -> None:

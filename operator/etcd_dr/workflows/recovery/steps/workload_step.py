@@ -13,7 +13,7 @@ import hashlib
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from itertools import starmap, takewhile
+from itertools import takewhile
 from pathlib import Path
 
 from pydantic import TypeAdapter
@@ -23,29 +23,29 @@ from etcd_dr.boltdb.extending import extend_database
 from etcd_dr.boltdb.records import NewRecords
 from etcd_dr.boltdb.transactions import truncate_after_pages
 from etcd_dr.domain.changes.payload import ChangeBatch, PayloadWriter, parse_payload
-from etcd_dr.domain.clients.summary import MANUAL
 from etcd_dr.domain.database import KeyVersion, lease_record
 from etcd_dr.domain.protobuf import encode_field
+from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from etcd_dr.domain.recovery.checks.leases import CLIENTS_FACT, current_impact
+from etcd_dr.domain.recovery.checks.workloads import endangers_more, require_confirmed_impact
 from etcd_dr.domain.recovery.execution.journal import MAX_ENTRY_BYTES, STALE_FACT, EntryKind, JournalProgress, StepFacts
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.workload_plan import (
-    endangers_more,
-    require_confirmed_holders,
-    require_confirmed_impact,
+    require_examined_leases,
 )
-from etcd_dr.domain.recovery.steps import FetchSnapshot, ProtectWorkloads
+from etcd_dr.domain.recovery.steps import FetchSnapshot, FetchSurvivor, ProtectWorkloads
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.domain.workloads.expected import EXPECTED_WORKLOADS_FACT, ExpectedWorkloads, RestoredCluster
 from etcd_dr.domain.workloads.impact import WorkloadImpact
 from etcd_dr.errors import ConfigError, FileUnreadable, RecoveryError, VerificationFailed
-from etcd_dr.hints import hint
-from etcd_dr.workflows.recovery.steps.compare_clients import ClientComparison
-from etcd_dr.workflows.recovery.steps.compare_workloads import compare_workloads
+from etcd_dr.workflows.recovery.steps.compare_clients import examine_survivor
+from etcd_dr.workflows.recovery.steps.compare_workloads import compare_workloads, read_final_holders
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.steps.source_data import describe_edited_source, is_fetched, source_file
 
 HOLDERS_FACT = "holders_sha256"
 """The fact that makes the gate compare the locks again after etcd has stopped."""
+_HOLDERS_REVISION_FACT = "holders_revision"
 _MAX_FACT_BYTES = MAX_ENTRY_BYTES // 3  # An entry has two large facts, which grow when they are encoded.
 _MAX_EXPECTED_BYTES = MAX_ENTRY_BYTES // 8
 _FIRST_LEASED_SUB_REVISION = 1 << 20
@@ -53,7 +53,7 @@ _FIRST_LEASED_SUB_REVISION = 1 << 20
 
 
 def protect_workloads(step: ProtectWorkloads, execution: RecoveryExecution) -> StepFacts:
-    fetched = execution.facts_of(FetchSnapshot) or {}
+    fetched = execution.facts_of(FetchSnapshot, FetchSurvivor) or {}
     facts = execution.recorder.progress.facts.get(step.id)
     if facts is None or _is_marked_stale(step, execution):
         facts = _decide_edits(step, execution)
@@ -65,23 +65,28 @@ def protect_workloads(step: ProtectWorkloads, execution: RecoveryExecution) -> S
 
 def _decide_edits(step: ProtectWorkloads, execution: RecoveryExecution) -> StepFacts:
     plan = execution.plan
-    protects_locks = plan.clients is not None and plan.clients.may_have_leases  # Only such a plan announces the edits.
-    if not step.is_kubernetes and not protects_locks:
-        return {}
-    comparison = compare_workloads(step, execution, lists_workloads=step.is_kubernetes)
-    clients = comparison.clients if protects_locks else ClientComparison()
     facts: StepFacts = {}
-    if step.is_kubernetes:
-        require_confirmed_impact(plan, comparison.impact)
-        facts["workloads"] = comparison.impact.limited_to(_MAX_FACT_BYTES).model_dump_json()
-        facts[EXPECTED_WORKLOADS_FACT] = _format_expected(comparison.expected)
-    if protects_locks:
-        require_confirmed_holders(plan, clients.impact)
-        facts["clients"] = clients.impact.model_dump_json()
-    if clients.holders_digest and clients.impact.leased and not step.is_exact:
-        facts[HOLDERS_FACT] = clients.holders_digest
-    if writes := [*comparison.writes, *clients.writes]:
-        facts |= _save_edits(writes, clients.ttl_seconds, execution)
+    writes: Sequence[KeyVersion] = ()
+    if plan.method is RecoveryMethod.REBUILD:
+        stop = execution.context.raise_if_cancelled
+        clients = examine_survivor(source_file(execution), is_exact=step.is_exact, stop=stop)
+    else:
+        comparison = compare_workloads(step, execution, lists_workloads=step.is_kubernetes)
+        clients = comparison.clients
+        writes = comparison.writes
+        require_examined_leases(plan, clients.impact)
+        if step.is_kubernetes:
+            require_confirmed_impact(plan, comparison.impact)
+            facts["workloads"] = comparison.impact.limited_to(_MAX_FACT_BYTES).model_dump_json()
+            facts[EXPECTED_WORKLOADS_FACT] = _format_expected(comparison.expected)
+
+    has_leases = clients.impact.may_have_leases
+    if has_leases or plan.clients is not None:
+        facts[CLIENTS_FACT] = clients.impact.model_dump_json()
+    if (final := clients.final_state) is not None and (has_leases or final.lock_leases or not step.is_kubernetes):
+        facts |= {HOLDERS_FACT: final.holders_digest, _HOLDERS_REVISION_FACT: final.revision}
+    if writes or clients.edits.records or clients.edits.ttl_seconds:
+        facts |= _save_edits([*writes, *clients.edits.records], clients.edits.ttl_seconds, execution)
     return facts
 
 
@@ -105,8 +110,10 @@ def _is_marked_stale(step: ProtectWorkloads, execution: RecoveryExecution) -> bo
 def has_unconfirmed_locks(step: ProtectWorkloads, execution: RecoveryExecution) -> bool:
     """Return whether the finished step has found locks that can change hands, and are not compared after the stop."""
     facts = execution.recorder.progress.facts[step.id]
+    if HOLDERS_FACT in facts or step.is_exact or execution.plan.method is RecoveryMethod.REBUILD:
+        return False
     is_serving = step.serving_member is not None or any(member.is_current for member in step.members)
-    return "clients" in facts and HOLDERS_FACT not in facts and is_serving and not step.is_exact
+    return is_serving and current_impact(execution.position).may_have_leases
 
 
 def is_protection_stale(step: ProtectWorkloads, execution: RecoveryExecution) -> bool:
@@ -114,7 +121,7 @@ def is_protection_stale(step: ProtectWorkloads, execution: RecoveryExecution) ->
     if not is_fetched(step, execution):
         return True
     comparison = compare_workloads(step, execution)
-    if comparison.clients.writes and has_unconfirmed_locks(step, execution):
+    if comparison.clients.edits.records and HOLDERS_FACT not in execution.recorder.progress.facts[step.id]:
         return True
     earlier = execution.recorder.progress.facts[step.id].get("workloads")
     if earlier is None or not any(member.is_current for member in step.members):
@@ -123,17 +130,11 @@ def is_protection_stale(step: ProtectWorkloads, execution: RecoveryExecution) ->
 
 
 def have_holders_changed(step: ProtectWorkloads, execution: RecoveryExecution) -> bool:
-    """Compare the locks in the stopped members' data with those that the step has seen."""
-    if not is_fetched(step, execution):
-        return True
-    clients = compare_workloads(step, execution).clients
-    if not clients.holders_digest:  # Failing now would extend the outage.
-        cause = next(iter(clients.impact.notes), "the data has grown too large")
-        execution.ports.warn(
-            hint(f"cannot check whether a lock has changed hands at the last moment: {cause}.", MANUAL)
-        )
+    """Compare the locks in the stopped members' data with those that the step has seen. If in doubt, assume a change."""
+    facts = execution.recorder.progress.facts[step.id]
+    if max(execution.final_revisions.values(), default=-1) == facts.get(_HOLDERS_REVISION_FACT):
         return False
-    return clients.holders_digest != execution.recorder.progress.facts[step.id][HOLDERS_FACT]
+    return read_final_holders(step, execution) != facts[HOLDERS_FACT]
 
 
 def _edits_file(execution: RecoveryExecution) -> Path:
@@ -198,12 +199,23 @@ def _parse_edits(payload: bytes, *, first_revision: int) -> ChangeBatch:
     return replace(edits, main=main, marked_sub=marked_sub)
 
 
+def _edited_leases(path: Path, ttl_seconds: Mapping[int, int]) -> dict[bytes, bytes]:
+    """Return the contents of the bucket `lease`. A TTL of 0 ends a lease."""
+    records = dict(boltdb.iter_records(path, b"lease"))
+    for lease, seconds in ttl_seconds.items():
+        name, record = lease_record(lease, seconds)
+        if seconds:
+            records.setdefault(name, record)
+        else:
+            records.pop(name, None)
+    return records
+
+
 def _append_edits(payload: bytes, fetched: StepFacts, execution: RecoveryExecution) -> None:
     path = source_file(execution)
     revision = int(fetched["revision"] or 0)
     edits = _parse_edits(payload, first_revision=revision + 1)
-    added = dict(starmap(lease_record, edits.leases.items()))
-    buckets = {b"lease": added | dict(boltdb.iter_records(path, b"lease"))} if added else {}
+    buckets = {b"lease": _edited_leases(path, edits.leases)} if edits.leases else {}
     try:
         with NewRecords(path.parent) as records:
             records.add(edits)

@@ -1,0 +1,60 @@
+"""Decides when blocking the keys with a lease needs the user's consent, and how long a recovery waits for leases."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+
+from etcd_dr.domain.clients.impact import LEASES_CHECK, ClientImpact
+from etcd_dr.domain.clients.summary import MANUAL, format_groups
+from etcd_dr.domain.recovery.checks.risks import Risk
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.execution.position import RecoveryPosition
+from etcd_dr.domain.recovery.steps import Disruption
+from etcd_dr.domain.text import format_count, format_duration
+from etcd_dr.hints import hint
+
+CLIENTS_FACT = "clients"
+
+
+def current_impact(position: RecoveryPosition) -> ClientImpact:
+    """Return the result of the latest comparison, which is the plan's until the protection step has run."""
+    step = position.plan.protection_step
+    fact = position.progress.facts.get(step.id, {}).get(CLIENTS_FACT) if step is not None else None
+    return ClientImpact.model_validate_json(str(fact)) if fact else position.plan.clients or ClientImpact()
+
+
+def find_lease_risks(position: RecoveryPosition) -> list[Risk]:
+    groups = current_impact(position).possible_data
+    if not groups or position.has_installed_data:
+        return []
+    count = format_count(sum(group.count for group in groups), "key")
+    duration = format_duration(max(group.blocked_seconds for group in groups))
+    risk = Risk(
+        code=LEASES_CHECK,
+        summary=f"the recovery would discard the value of {count} with a lease of up to {duration}",
+        details=hint(
+            f"etcd-dr cannot determine whether these keys are locks or data that expires: {format_groups(groups)}.",
+            "If they are locks, they must be blocked, because they may have changed hands.",
+            "If no client of this cluster uses locks or elections, keep the values with --exact.",
+            MANUAL,
+        ),
+        question="Block these keys, and discard their values?",
+        consents=frozenset({LEASES_CHECK}),
+    )
+    return [risk]
+
+
+def remaining_wait_seconds(position: RecoveryPosition, entries: Sequence[JournalEntry], *, now: datetime) -> float:
+    """Return how long the new cluster must not start, because clients may rely on leases of the old one."""
+    plan = position.plan
+    step = plan.protection_step
+    if step is None:
+        return 0.0
+    down_since = plan.made_at
+    if plan.facts.has_quorum or step.serving_member is not None:
+        stops = {planned.id for planned in plan.steps if planned.disruption >= Disruption.STOP}
+        times = (entry.at for entry in entries if entry.kind is EntryKind.DONE and entry.step in stops)
+        down_since = max(times, default=now)
+    elapsed_seconds = max(0.0, (now - down_since).total_seconds())  # Another machine may have recorded the time.
+    return max(0.0, current_impact(position).wait_seconds - elapsed_seconds)
