@@ -25,7 +25,7 @@ _CLUSTER_SCOPED = (
     _WEBHOOKS,
 )
 _GROUPS = {
-    **dict.fromkeys(("DaemonSet", "Deployment", "ReplicaSet", "StatefulSet"), "apps/"),
+    **dict.fromkeys(("ControllerRevision", "DaemonSet", "Deployment", "ReplicaSet", "StatefulSet"), "apps/"),
     **dict.fromkeys(("CronJob", "Job"), "batch/"),
     **dict.fromkeys(("Database", "Machine"), "example.com/"),
     **dict.fromkeys(("CSINode", "VolumeAttachment"), "storage.k8s.io/"),

@@ -119,7 +119,7 @@ def test_ordinary_activity_has_no_effect_and_no_line(restore):
     constant = [volume(), claim(), cron_job(), make("Job", "done", status=COMPLETE), make("Job", "running")]
     owner = make("ReplicaSet", "web-1")
     before = [node("w1"), pod("web-a", owner=owner), make("ConfigMap", "lock"), workload("Deployment")]
-    after = [node("w1", address="192.0.2.2"), pod("web-b", owner=owner), workload("Deployment", "app:2", replicas=5)]
+    after = [node("w1", address="192.0.2.2"), pod("web-b", owner=owner), workload("Deployment", replicas=5)]
 
     assert restore(constant + before, constant + after) == []
     assert restore.writes == {}
@@ -352,7 +352,9 @@ def test_run_is_skipped_although_its_cron_job_got_a_new_image_afterward(restore)
     old, new = (cron_job(jobTemplate={"spec": job_spec(image)}) for image in ("app:1", "app:2"))
     job = make("Job", TODAYS_JOB, spec=job_spec("app:1"), status=COMPLETE)
 
-    assert restore([old], [new | {"status": SUCCESS}, job]) == ["work.repeats billing prevented"]
+    effects = restore([old], [new | {"status": SUCCESS}, job])
+
+    assert effects == ["work.repeats billing prevented", "image.reverted billing"]
 
 
 @pytest.mark.parametrize(
@@ -580,54 +582,6 @@ def test_pods_and_webhooks_on_a_lost_node_are_named_but_not_moved(restore, remai
     assert restore.cluster.lost_nodes == (() if is_exact else ("w1",))
 
 
-def replaced_pod(name):
-    fields = {"owner": STATEFUL_SET, "spec": {"volumes": [CLAIM_VOLUME]}}
-    return pod(name, **fields), pod(name, "w2", uid="new", **fields)
-
-
-WORKERS = [node("w1"), node("w2", "10.1.2.0/24")]
-
-
-@pytest.mark.parametrize(("name", "policy"), [("db-0", "OrderedReady"), ("db-1", "Parallel")])
-def test_newer_pod_of_a_stateful_set_stops_before_the_next_one_starts(restore, name, policy):
-    constant = [*WORKERS, workload("StatefulSet", podManagementPolicy=policy)]
-    old, new = replaced_pod(name)
-
-    assert restore([*constant, old], [*constant, new]) == [f"pod.overlaps {name} prevented"]
-    expected = {"uid": "new", "deletionTimestamp": "2026-08-20T04:30:30Z", "deletionGracePeriodSeconds": 30}
-    assert restore.edited(old)["metadata"].items() >= expected.items()
-    assert "on w2" in summary_lines(restore.impact)[0]
-
-
-@pytest.mark.parametrize(
-    ("name", "before", "after", "effects"),
-    [
-        pytest.param("db-1", WORKERS, WORKERS, ["pod.overlaps db-1"], id="waits for its predecessor"),
-        pytest.param("db-0", WORKERS, [node("w1"), node("w2", taints=UNREACHABLE)], [], id="successor on a dead Node"),
-        pytest.param(
-            "db-0",
-            [*WORKERS, node("w3", "10.1.3.0/24")],
-            WORKERS,
-            ["pod.overlaps db-0", "node.returns w3"],
-            id="could be scheduled on a lost Node",
-        ),
-    ],
-)
-def test_old_pod_of_a_stateful_set_is_restored_if_the_next_one_might_never_run(restore, name, before, after, effects):
-    old, new = replaced_pod(name)
-
-    assert restore([STATEFUL_SET, *before, old], [STATEFUL_SET, *after, new]) == effects
-    assert restore.writes == {}
-
-
-def test_old_pod_is_restored_if_its_template_already_had_the_mistake(restore):
-    constant = [*WORKERS, STATEFUL_SET | {"status": {"updateRevision": "db-bad"}}]
-    old, new = replaced_pod("db-0")
-    old["metadata"]["labels"] = {"controller-revision-hash": "db-good"}
-
-    assert restore([*constant, old], [*constant, new]) == ["pod.overlaps db-0"]
-
-
 @pytest.mark.parametrize("owner", [make("ReplicaSet", "db-1"), STATEFUL_SET])
 def test_pod_with_a_claim_is_not_evicted_from_a_node_whose_kubelet_was_stopped(restore, owner):
     database = pod("db-0", owner=owner, spec={"volumes": [CLAIM_VOLUME]})
@@ -671,15 +625,6 @@ def test_downgrade_and_scale_down_of_a_workload_with_volumes_are_named(restore, 
     assert "3 replicas to 1" in scale_down
 
 
-def test_downgrade_of_an_operators_pod_is_named(restore):
-    old, new = (
-        pod("db-1", uid=image, owner=make("Database", "db"), spec={"image": image, "volumes": [CLAIM_VOLUME]})
-        for image in ("db:16", "db:17")
-    )
-
-    assert restore([old], [new]) == ["workload.downgraded db-1"]
-
-
 @pytest.mark.parametrize(
     ("kind", "field"), [("CronJob", "suspend"), ("Job", "suspend"), ("Deployment", "paused"), ("Database", "suspend")]
 )
@@ -718,3 +663,338 @@ def test_effects_are_ranked_by_harm_and_encrypted_objects_are_unknown(restore):
         "secret.forgotten key",
         "finalizer.forgotten new",
     ]
+
+
+# Two writers on one volume
+
+WORKERS = [node("w1"), node("w2", "10.1.2.0/24")]
+REPLICA_SET = make("ReplicaSet", "db-1a")
+DATABASE = make("Database", "db")
+DAEMON_SET = workload("DaemonSet")
+RECREATE = workload("Deployment", volumes=[CLAIM_VOLUME], strategy={"type": "Recreate"})
+NFS = {"name": "data", "nfs": {"server": "nas", "path": "/db"}}
+STOPPING = {"deletionTimestamp": "2026-08-20T04:30:30Z", "deletionGracePeriodSeconds": 30}
+
+
+def host_path(path):
+    return {"name": "data", "hostPath": {"path": path}}
+
+
+def mounting(image="app:1", name="app", **mount):
+    return {"name": name, "image": image, "volumeMounts": [{"name": "data", "mountPath": "/data", **mount}]}
+
+
+def writer(name, node="w1", *, owner=STATEFUL_SET, volume=CLAIM_VOLUME, is_ready=True, spec=None, **fields):
+    document = pod(name, node, owner=owner, spec={"volumes": [volume], **(spec or {})}, **fields)
+    document["status"]["conditions"] = [{"type": "Ready", "status": str(is_ready)}]
+    return document
+
+
+def member(ordinal, uid="old", *, revision="good", **fields):
+    """Return a pod of the StatefulSet, with its own claim."""
+    own_claim = {"name": "data", "persistentVolumeClaim": {"claimName": f"data-db-{ordinal}"}}
+    labels = {"controller-revision-hash": revision}
+    return writer(f"db-{ordinal}", volume=own_claim, uid=f"{uid}-{ordinal}", labels=labels, **fields)
+
+
+def stateful_set(**spec):
+    return workload("StatefulSet", replicas=3, **spec) | {"status": {"updateRevision": "good"}}
+
+
+def without_image(document):
+    waiting = {"name": "app", "state": {"waiting": {"reason": "ImagePullBackOff"}}}
+    return document | {"status": {"phase": "Pending", "containerStatuses": [waiting]}}
+
+
+@pytest.mark.parametrize(
+    ("owner", "volume"),
+    [
+        (REPLICA_SET, CLAIM_VOLUME),
+        (REPLICA_SET, NFS),
+        (
+            REPLICA_SET,
+            {"name": "data", "iscsi": {"targetPortal": "san", "iqn": "iqn.2026-01.com.example:db", "lun": 1}},
+        ),
+        (REPLICA_SET, {"name": "data", "csi": {"driver": "smb", "volumeAttributes": {"source": "//nas/db"}}}),
+        (DAEMON_SET, host_path("/data")),
+        (make("Job", "import"), CLAIM_VOLUME),
+        (DATABASE, CLAIM_VOLUME),
+        (None, CLAIM_VOLUME),
+    ],
+)
+def test_pod_is_scheduled_after_a_newer_pod_with_another_name_has_stopped(restore, owner, volume):
+    old = writer("old", owner=owner, volume=volume)
+    new = writer("new", owner=owner, volume=volume, **FINALIZERS)
+
+    assert restore([*WORKERS, old], [*WORKERS, new]) == ["pod.overlaps old prevented"]
+
+    waiting, stopping = restore.edited(old), restore.edited(new)["metadata"]
+    assert stopping.items() >= STOPPING.items()
+    assert stopping.keys().isdisjoint(["finalizers", "ownerReferences"])
+    assert "nodeName" not in waiting["spec"]
+    assert waiting["status"] == {"phase": "Pending", "qosClass": "BestEffort"}
+    required = {kind: rules.popitem()[1] for kind, rules in waiting["spec"]["affinity"].items()}
+    [(label, value)] = stopping["labels"].items()
+    assert required["podAntiAffinity"] == [
+        {
+            "labelSelector": {"matchExpressions": [{"key": label, "operator": "In", "values": [value]}]},
+            "namespaces": ["shop"],
+            "topologyKey": "kubernetes.io/os",
+        }
+    ]
+    on_its_node = {"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["w1"]}]}
+    assert required["nodeAffinity"] == {"nodeSelectorTerms": [on_its_node]}
+    assert waiting["spec"]["tolerations"] == [{"operator": "Exists", "effect": "NoSchedule"}]
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        pytest.param({"volume": {"name": "data", "emptyDir": {}}}, id="emptyDir"),
+        pytest.param({"volume": {"name": "data", "nfs": NFS["nfs"] | {"readOnly": True}}}, id="read-only volume"),
+        pytest.param({"spec": {"containers": [mounting(readOnly=True)]}}, id="read-only mount"),
+        pytest.param({"spec": {"containers": [mounting(subPathExpr="$(POD)")]}}, id="directory for each pod"),
+        pytest.param({"volume": host_path("/var/log")}, id="system directory"),
+        pytest.param({"volume": host_path("/var/lib/agent"), "namespace": "kube-system"}, id="system pod"),
+        pytest.param({"volume": host_path("/var/lib/a"), "owner": DAEMON_SET, "spec": {"hostNetwork": True}}, id="CNI"),
+        pytest.param({"volume": host_path("/data"), "owner": node("w1")}, id="static pod"),
+        pytest.param({"annotations": {"etcd-dr/config": "1"}}, id="etcd-dr"),
+        pytest.param({"phase": "Succeeded"}, id="finished"),
+    ],
+)
+def test_pods_without_common_data_are_left_alone(restore, fields):
+    old, new = (writer(name, **{"owner": REPLICA_SET, **fields}) for name in ("old", "new"))
+
+    assert restore([*WORKERS, old], [*WORKERS, new], is_exact=True) == []
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        pytest.param([workload("Deployment", volumes=[CLAIM_VOLUME], replicas=2)], None, id="shared by replicas"),
+        pytest.param([workload("Deployment", strategy={"type": "RollingUpdate"})], None, id="overlaps in any rollout"),
+        pytest.param([claim() | {"spec": {"accessModes": ["ReadWriteOncePod"]}}], None, id="ReadWriteOncePod"),
+        pytest.param([claim()], [claim(uid="new") | {"spec": {"volumeName": "other"}}], id="another volume"),
+    ],
+)
+def test_volume_that_needs_no_protection_does_not_stop_an_exact_restore(restore, before, after):
+    old, new = (writer(name, owner=REPLICA_SET) for name in ("old", "new"))
+
+    restore([*WORKERS, *before, old], [*WORKERS, *(after or before), new], is_exact=True)
+
+    assert restore.impact.destroyed == []
+
+
+def test_host_path_on_another_node_is_another_volume(restore):
+    old, new = (writer("db-0", name, uid=name, volume=host_path("/data")) for name in ("w1", "w2"))
+
+    assert restore([*WORKERS, old], [*WORKERS, new]) == []
+
+
+def test_exact_restore_needs_consent_to_an_overlap(restore):
+    old, new = (writer(name, owner=REPLICA_SET) for name in ("old", "new"))
+
+    assert restore([*WORKERS, RECREATE, old], [*WORKERS, RECREATE, new], is_exact=True) == ["pod.overlaps old"]
+    assert [affected.detail for affected in restore.impact.destroyed] == ["the newer new on w1"]
+
+
+def test_pod_from_before_the_restore_point_counts_if_an_earlier_restore_has_started_it(restore):
+    old, earlier = (writer(name, owner=REPLICA_SET) for name in ("old", "earlier"))
+
+    assert restore([*WORKERS, old], [*WORKERS, earlier], diverged_before=NOW) == ["pod.overlaps old prevented"]
+
+
+def test_pod_of_a_job_that_has_succeeded_stays_ended(restore):
+    job = make("Job", "import")
+    old, new = writer("import-a", owner=job), writer("reader", owner=None)
+
+    assert restore([*WORKERS, job, old], [*WORKERS, job | {"status": COMPLETE}, new]) == [
+        "work.repeats import prevented"
+    ]
+    assert restore.edited(old) is None
+
+
+def outcome_of(restore, document):
+    metadata = restore.edited(document)["metadata"]
+    assert metadata["uid"].startswith("new")
+    if "deletionTimestamp" in metadata:
+        return "stops"
+    return "stays" if "controller-revision-hash" in metadata.get("labels", {}) else "rolls"
+
+
+ON_DELETE = {"updateStrategy": {"type": "OnDelete"}}
+
+
+@pytest.mark.parametrize(
+    ("spec", "newer", "outcomes"),
+    [
+        pytest.param({}, [member(0, "new"), member(1), member(2)], {0: "stops"}, id="first"),
+        pytest.param({}, [member(0), member(1, "new"), member(2)], {1: "stops"}, id="only one"),
+        pytest.param(
+            {"podManagementPolicy": "Parallel"},
+            [member(0), member(1, "new"), member(2, "new")],
+            {1: "stops", 2: "stops"},
+            id="parallel",
+        ),
+        pytest.param({}, [member(n, "new") for n in range(3)], {0: "stops", 1: "rolls", 2: "rolls"}, id="quorum"),
+        pytest.param(
+            {},
+            [member(0), member(1, "new"), member(2, "new", revision="bad", is_ready=False)],
+            {1: "rolls", 2: "stops"},
+            id="failed rollout",
+        ),
+        pytest.param(
+            ON_DELETE, [member(0), member(1, "new"), member(2, "new")], {1: "stays", 2: "stays"}, id="OnDelete"
+        ),
+        pytest.param(
+            {"updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 2}}},
+            [member(0), member(1, "new"), member(2, "new")],
+            {1: "stays", 2: "rolls"},
+            id="partition",
+        ),
+    ],
+)
+def test_newer_pod_of_a_stateful_set_takes_the_place_of_the_old_one(restore, spec, newer, outcomes):
+    constant = [*WORKERS, stateful_set(**spec)]
+
+    effects = restore([*constant, *map(member, range(3))], [*constant, *newer])
+
+    assert effects == [f"pod.overlaps db-{ordinal} prevented" for ordinal in outcomes]
+    assert {ordinal: outcome_of(restore, member(ordinal)) for ordinal in outcomes} == outcomes
+
+
+def test_newer_pod_of_an_operator_stops_before_the_operator_creates_the_next(restore):
+    old, new = (writer("db-1", uid=uid, owner=DATABASE) for uid in ("old", "new"))
+
+    assert restore([*WORKERS, old], [*WORKERS, new]) == ["pod.overlaps db-1 prevented"]
+    assert outcome_of(restore, old) == "stops"
+
+
+@pytest.mark.parametrize(
+    ("newer_spec", "newer_settings", "is_kept"),
+    [({}, "1", True), ({"hostname": "other"}, "1", False), ({}, "2", False)],
+)
+def test_newer_pod_without_a_controller_stays_only_if_it_has_the_same_settings(
+    restore, newer_spec, newer_settings, is_kept
+):
+    spec = {"containers": [mounting() | {"envFrom": [{"configMapRef": {"name": "settings"}}]}]}
+    old = writer("db", owner=None, spec=spec)
+    new = writer("db", "w2", uid="new", owner=None, spec=spec | newer_spec)
+    settings = [make("ConfigMap", "settings") | {"data": {"a": value}} for value in ("1", newer_settings)]
+
+    effects = restore([*WORKERS, settings[0], old], [*WORKERS, settings[1], new])
+
+    assert effects == ["pod.overlaps db" + " prevented" * is_kept]
+    assert [*restore.writes] == [key_of(old)] * is_kept
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        pytest.param(
+            [*WORKERS, member(0, is_ready=False), member(1)],
+            [*WORKERS, member(0, is_ready=False), member(1, "new", is_ready=False)],
+            id="its predecessor may need it",
+        ),
+        pytest.param(
+            [*WORKERS, member(0), member(1, revision="older")],
+            [*WORKERS, member(0), member(1, "new", is_ready=False)],
+            id="the template already had the mistake",
+        ),
+        pytest.param(
+            [*WORKERS, member(1)],
+            [node("w1"), node("w2", taints=UNREACHABLE), member(1, "new", node="w2")],
+            id="the newer pod may still run on an unreachable Node",
+        ),
+    ],
+)
+def test_overlap_needs_consent_if_the_next_pod_might_never_run(restore, before, after):
+    assert restore([stateful_set(), *before], [stateful_set(), *after]) == ["pod.overlaps db-1"]
+    assert restore.writes == {}
+    assert restore.impact.destroyed
+
+
+def test_newer_pod_that_has_never_started_needs_no_consent(restore):
+    constant = [*WORKERS, stateful_set()]
+
+    assert restore([*constant, member(1)], [*constant, without_image(member(1, "new"))]) == []
+
+
+def test_next_pod_is_kept_off_a_lost_node(restore):
+    lost = node("w3", "10.1.3.0/24")
+
+    effects = restore([*WORKERS, lost, stateful_set(), member(0)], [*WORKERS, stateful_set(), member(0, "new")])
+
+    assert effects == ["pod.overlaps db-0 prevented", "node.returns w3"]
+    edited = restore.edited(lost)
+    assert edited["spec"]["taints"] == [{"key": "node.kubernetes.io/pid-pressure", "effect": "NoSchedule"}]
+    assert [(part["type"], part["status"]) for part in edited["status"]["conditions"]] == [
+        ("Ready", "True"),
+        ("PIDPressure", "True"),
+    ]
+
+
+# Images
+
+
+def running(*containers, uid, owner=DATABASE):
+    return writer("db-0", uid=uid, owner=owner, spec={"containers": list(containers)})
+
+
+@pytest.mark.parametrize(
+    ("restored", "newer", "code"),
+    [
+        ("db:16", "db:17", "workload.downgraded"),
+        ("db:16.9", "db:16.10", "workload.downgraded"),
+        ("db:9f3a", "db:1c2e", "workload.downgraded"),
+        ("db:17", "db:16", "image.reverted"),
+        ("docker.io/db:16", "mirror:5000/db:16", "image.reverted"),
+    ],
+)
+def test_older_image_on_a_volume_of_a_newer_one_needs_consent(restore, restored, newer, code):
+    old, new = running(mounting(restored), uid="old"), running(mounting(newer), uid="new")
+
+    assert restore([*WORKERS, old], [*WORKERS, new]) == ["pod.overlaps db-0 prevented", f"{code} db-0"]
+    assert len(restore.impact.destroyed) == (code == "workload.downgraded")
+    assert f"{newer} to {restored}" in summary_lines(restore.impact)[1]
+
+
+def test_image_of_a_sidecar_without_the_volume_is_only_named(restore):
+    old, new = (running(mounting(), {"name": "proxy", "image": f"proxy:{tag}"}, uid=tag) for tag in "12")
+
+    assert restore([*WORKERS, old], [*WORKERS, new]) == ["pod.overlaps db-0 prevented", "image.reverted db-0"]
+
+
+@pytest.mark.parametrize("kind", ["Deployment", "StatefulSet", "DaemonSet"])
+def test_image_of_a_workload_without_volumes_is_only_named(restore, kind):
+    assert restore([workload(kind)], [workload(kind, "app:2")]) == ["image.reverted db"]
+
+
+def revision(kind, image):
+    patch = {"spec": {"template": {"spec": pod_spec(image)}}}
+    return make(kind, "db-2b") | ({"data": patch} if kind == "ControllerRevision" else patch)
+
+
+OLD_POD = writer("db-0", uid="old")
+UNPULLED_POD = without_image(running(mounting("app:3"), uid="new", owner=STATEFUL_SET))
+
+
+@pytest.mark.parametrize(
+    ("newer", "is_downgraded"),
+    [
+        pytest.param([OLD_POD], False, id="not rolled out"),
+        pytest.param([UNPULLED_POD], False, id="never started"),
+        pytest.param([UNPULLED_POD, revision("ControllerRevision", "app:3")], False, id="no other image"),
+        pytest.param([UNPULLED_POD, revision("ControllerRevision", "app:2")], True, id="another image in between"),
+        pytest.param([UNPULLED_POD, revision("ReplicaSet", "app:2")], True, id="another ReplicaSet in between"),
+        pytest.param([running(mounting("app:3"), uid="new", owner=STATEFUL_SET)], True, id="running"),
+        pytest.param([], True, id="its pods are gone"),
+    ],
+)
+def test_newer_image_counts_only_if_it_may_have_run(restore, newer, is_downgraded):
+    old, new = (workload("StatefulSet", image, volumes=[CLAIM_VOLUME]) for image in ("app:1", "app:3"))
+
+    effects = restore([*WORKERS, old | {"status": {"readyReplicas": 1}}, OLD_POD], [*WORKERS, new, *newer])
+
+    assert ("workload.downgraded db" in effects) == is_downgraded
+    assert "app:3 to app:1" in "".join(summary_lines(restore.impact))

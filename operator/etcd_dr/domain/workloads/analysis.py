@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from etcd_dr.domain.database import KeyVersion
@@ -19,13 +19,14 @@ from etcd_dr.domain.objects.compression import COMPRESSED_PREFIX
 from etcd_dr.domain.objects.stored import is_cluster_marker, may_be_terminating, read_object
 from etcd_dr.domain.workloads.deletions import PendingDeletions, check_deletions
 from etcd_dr.domain.workloads.expected import ExpectedWorkloads, describe_cluster
+from etcd_dr.domain.workloads.images import check_images
 from etcd_dr.domain.workloads.impact import AffectedObject, EffectCode, EffectGroup, WorkloadImpact
 from etcd_dr.domain.workloads.jobs import check_cron_jobs, check_jobs
 from etcd_dr.domain.workloads.nodes import LostNodes, add_control_plane_nodes, check_nodes
+from etcd_dr.domain.workloads.overlaps import OverlapRule
 from etcd_dr.domain.workloads.pods import PodChanges
-from etcd_dr.domain.workloads.reverted import check_operator, check_other_objects, check_stateful_workloads
+from etcd_dr.domain.workloads.reverted import check_operator, check_other_objects, check_replicas
 from etcd_dr.domain.workloads.run_results import RunResults
-from etcd_dr.domain.workloads.stateful_pods import check_stateful_pods
 from etcd_dr.domain.workloads.states import (
     ROUTINE_RESOURCES,
     ClusterStates,
@@ -37,6 +38,7 @@ from etcd_dr.domain.workloads.states import (
 )
 from etcd_dr.domain.workloads.stranded import StrandedWorkloads, check_webhooks
 from etcd_dr.domain.workloads.volumes import check_volumes
+from etcd_dr.domain.workloads.writers import Writers
 
 _NEEDED_FOLDER = re.compile(
     rb"/(?:cronjobs|csinodes|customresourcedefinitions|daemonsets|deployments|jobs|minions|namespaces"
@@ -128,9 +130,15 @@ def analyze(records: ComparedRecords, selector: RecordSelector, options: Analysi
         states = ClusterStates(own_records, keys, now=options.now)
         terminating = filter(None, (ObjectName.of_key(key, keys) for key in selector.may_be_terminating))
         pods = PodChanges(states)
-        lost = LostNodes(states, deleted_nodes=options.deleted_nodes)
+        lost = LostNodes(states)
         stranded = StrandedWorkloads(pods, lost.names)
         results = [*_run_rules(states, pods, lost, terminating, options), *stranded.effects()]
+        # After an earlier restore, pods from before the restore point can be running too.
+        running = states
+        if states.has_diverged:
+            running = ClusterStates(replace(own_records, diverged_before=None), keys, now=options.now)
+        results += _check_writers(states, running, pods, lost, results, is_exact=options.is_exact)
+        results += (Effect(EffectCode.UNREADABLE, name) for name in states.unreadable)
         results.sort(key=_by_namespace)
         if options.lists_workloads:
             evicted_from = () if options.is_exact else stranded.evicted_from
@@ -172,14 +180,27 @@ def _run_rules(
     yield from check_deletions(states, deletions)
     yield from check_jobs(states, pods, run_results)
     yield from check_cron_jobs(states, run_results)
-    yield from check_stateful_workloads(states, pods)
-    yield from check_stateful_pods(states, pods, lost)
+    yield from check_replicas(states)
     yield from check_webhooks(states, lost.names)
     yield from check_nodes(states, deleted_nodes=options.deleted_nodes)
     yield from add_control_plane_nodes(states, options.control_plane)
     yield from check_operator(states)
     yield from check_other_objects(states)
-    yield from (Effect(EffectCode.UNREADABLE, name) for name in states.unreadable)
+
+
+def _check_writers(
+    states: ClusterStates,
+    running: ClusterStates,
+    pods: PodChanges,
+    lost: LostNodes,
+    earlier: Iterable[Effect | Edit],
+    *,
+    is_exact: bool,
+) -> list[Effect | Edit]:
+    edited = {result.subject: result.result for result in earlier if isinstance(result, Edit) and not is_exact}
+    writers = Writers(running)
+    overlaps = OverlapRule(running, writers, lost, edited).check(is_exact=is_exact)
+    return [*overlaps, *check_images(states, pods, writers, ended=edited)]
 
 
 def _applies(effect: Effect, edited: Collection[ObjectName], *, is_exact: bool) -> bool:

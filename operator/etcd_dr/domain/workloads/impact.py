@@ -19,6 +19,8 @@ class EffectCode(StrEnum):
     VOLUME_DELETED = "volume.deleted"
     RESOURCE_DELETED = "resource.deleted"
     VOLUME_ENDANGERED = "volume.endangered"
+    POD_OVERLAPS = "pod.overlaps"
+    DOWNGRADED = "workload.downgraded"
     VOLUME_REUSED = "volume.reused"
     VOLUME_UNPROTECTED = "volume.unprotected"
     DELETION_RESUMES = "deletion.resumes"
@@ -26,9 +28,8 @@ class EffectCode(StrEnum):
     WORK_REPEATS = "work.repeats"
     WORK_MAY_REPEAT = "work.may_repeat"
     RESULT_REVERTED = "work.result_reverted"
-    DOWNGRADED = "workload.downgraded"
     SCALED_DOWN = "workload.scaled_down"
-    POD_OVERLAPS = "pod.overlaps"
+    IMAGE_REVERTED = "image.reverted"
     VOLUME_ATTACHED = "volume.attached"
     WEBHOOK_STRANDED = "webhook.stranded"
     POD_STRANDED = "pod.stranded"
@@ -41,6 +42,15 @@ class EffectCode(StrEnum):
     FINALIZER_FORGOTTEN = "finalizer.forgotten"
     OPERATOR_REVERTED = "operator.reverted"
     SUSPENSION_REVERTED = "suspension.reverted"
+
+
+DESTRUCTIVE_EFFECTS = (
+    EffectCode.VOLUME_DELETED,
+    EffectCode.RESOURCE_DELETED,
+    EffectCode.VOLUME_ENDANGERED,
+    EffectCode.POD_OVERLAPS,
+    EffectCode.DOWNGRADED,
+)
 
 
 class _ImpactRecord(BaseModel):
@@ -94,8 +104,8 @@ class WorkloadImpact(_ImpactRecord):
 
     @property
     def destroyed(self) -> list[AffectedObject]:
-        """The objects whose data outside etcd would or could be deleted."""
-        return self.unprevented(EffectCode.VOLUME_DELETED, EffectCode.RESOURCE_DELETED, EffectCode.VOLUME_ENDANGERED)
+        """The objects whose data outside etcd would or could be deleted or damaged."""
+        return self.unprevented(*DESTRUCTIVE_EFFECTS)
 
     @property
     def destroyed_digest(self) -> str:

@@ -19,7 +19,7 @@ from etcd_dr.domain.objects.finished_tasks import completion_evidence
 from etcd_dr.domain.objects.stored import SPEC, STATUS, StoredObject
 from etcd_dr.domain.text import format_timestamp
 from etcd_dr.domain.workloads.impact import EffectCode
-from etcd_dr.domain.workloads.pods import PodChanges, condition_status
+from etcd_dr.domain.workloads.pods import PodChanges, condition_status, template_of
 from etcd_dr.domain.workloads.run_results import RunResults
 from etcd_dr.domain.workloads.states import ClusterStates, Edit, Effect, ObjectName, RuleResults
 
@@ -27,7 +27,6 @@ JOB_SUSPEND = ObjectField(10, "suspend")
 CRON_JOB_SUSPEND = ObjectField(4, "suspend")
 _SCHEDULE = (SPEC, ObjectField(1, "schedule"))
 _TIME_ZONE = (SPEC, ObjectField(8, "timeZone"))
-_JOB_TEMPLATE = (SPEC, ObjectField(5, "jobTemplate"))
 _CONDITIONS = (STATUS, ObjectField(1, "conditions"))
 _ACTIVE_JOBS = (STATUS, ObjectField(1, "active"), ObjectField(3, "name"))
 _SUCCEEDED = (STATUS, ObjectField(5, "succeeded"))
@@ -94,8 +93,7 @@ def _has_succeeded(pod: StoredObject) -> bool:
 
 
 def _pod_spec(job_or_cron_job: StoredObject) -> ObjectBody:
-    job = _JOB_TEMPLATE if job_or_cron_job.kind == "CronJob" else ()
-    return next(job_or_cron_job.body.parts(*job, SPEC, ObjectField(6, "template"), SPEC), ObjectBody({}))
+    return next(template_of(job_or_cron_job).parts(SPEC), ObjectBody({}))
 
 
 def _cron_job_with_success(job: StoredObject, states: ClusterStates) -> ObjectName | None:

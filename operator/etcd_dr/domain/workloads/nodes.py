@@ -52,24 +52,44 @@ class LostNodes:
     """The Nodes of the restore point whose machines were removed or down in the newer state.
 
     Attributes:
-        schedulable_labels: The labels of each of them that the restored data shows as ready. The scheduler uses such a
-            Node until Kubernetes notices that it is lost.
+        schedulable: Those that the restored data shows as ready. The scheduler uses such a Node until Kubernetes
+            notices that it is lost.
     """
 
-    def __init__(self, states: ClusterStates, *, deleted_nodes: Collection[str]) -> None:
+    def __init__(self, states: ClusterStates) -> None:
         self._states = states
         self.names: set[str] = set()
-        self.schedulable_labels: list[Mapping[str, str]] = []
+        self.schedulable: list[ObjectName] = []
         for name, before, after in states.changes("nodes"):
             if before is None or (after is not None and not _is_down(after)):
                 continue
             self.names.add(name.name)
-            if not _is_down(before) and name.name not in deleted_nodes:
-                self.schedulable_labels.append(before.labels)
+            if not _is_down(before):
+                self.schedulable.append(name)
 
     def is_up(self, name: str) -> bool:
         node = self._states.after(ObjectName("nodes", "", name))
         return node is not None and not _is_down(node)
+
+
+def closed_to_new_pods(node: StoredObject) -> StoredObject:
+    """Return a Node that accepts no pods until its kubelet reports, and whose pods are not affected.
+
+    Kubernetes keeps this taint exactly as long as the condition, which a kubelet corrects with its next status. A cordon
+    would stay, and `Ready` would also take the pods out of their Services.
+    """
+    empty = node.body.empty()
+    type_field = ObjectField(1, "type")
+    condition = (
+        empty.with_value(type_field, value="PIDPressure")
+        .with_value(ObjectField(2, "status"), value="True")
+        .with_value(ObjectField(5, "reason"), value="LostBeforeEtcdRestore")
+    )
+    taint = empty.with_value(_TAINT_KEY, value="node.kubernetes.io/pid-pressure")
+    taint = taint.with_value(ObjectField(3, "effect"), value="NoSchedule")
+    others = (part.content for part in node.body.parts(*_CONDITIONS) if part.text(type_field) != "PIDPressure")
+    body = node.body.with_value(*_CONDITIONS, value=[*others, condition.content])
+    return _with_marks(node.with_body(body), {}, [taint])
 
 
 def check_nodes(states: ClusterStates, *, deleted_nodes: Collection[str]) -> RuleResults:

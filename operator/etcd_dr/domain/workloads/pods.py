@@ -15,12 +15,21 @@ from etcd_dr.domain.workloads.states import ClusterStates, ObjectName
 
 NODE_NAME = (SPEC, ObjectField(10, "nodeName"))
 TEMPLATE = (SPEC, ObjectField(3, "template"))
-"""The pod template of a Deployment or a StatefulSet."""
+"""The pod template of a Deployment, a ReplicaSet or a StatefulSet."""
+CONFIG_CHECKSUM = "etcd-dr/config"
+"""The annotation that the chart sets on the operator's pods."""
+VOLUMES = ObjectField(1, "volumes")
+CONTAINER_LISTS = (ObjectField(2, "containers"), ObjectField(20, "initContainers"))
+IMAGE = ObjectField(2, "image")
+_TEMPLATES = {
+    "DaemonSet": (SPEC, ObjectField(2, "template")),
+    "Job": (SPEC, ObjectField(6, "template")),
+    "CronJob": (SPEC, ObjectField(5, "jobTemplate"), SPEC, ObjectField(6, "template")),
+}
+_STATUS_LISTS = (ObjectField(8, "containerStatuses"), ObjectField(10, "initContainerStatuses"))
 _CONDITIONS = (STATUS, ObjectField(2, "conditions"))
-_VOLUMES = ObjectField(1, "volumes")
 _CLAIM = ObjectField(10, "persistentVolumeClaim")
 _HOST_PATH = ObjectField(1, "hostPath")
-_CONTAINER_LISTS = (ObjectField(2, "containers"), ObjectField(20, "initContainers"))
 _NO_CONTROLLER = OwnerReference("", "", "", "")
 
 
@@ -68,7 +77,7 @@ class PodChanges:
         self.arrived: dict[ObjectName, PodSummary] = {}
         for change in states.changes("pods"):
             name = change.name
-            if (after := change.after) is not None and not _has_finished(after):
+            if (after := change.after) is not None and not has_finished(after):
                 if change.is_same_object:
                     if after.is_terminating:
                         self.evicted[name] = PodSummary.of(name, after)
@@ -77,7 +86,7 @@ class PodChanges:
                     continue
                 if (summary := PodSummary.of(name, after)).node:
                     self.arrived[name] = summary
-            if change.before is not None and not _has_finished(change.before):
+            if change.before is not None and not has_finished(change.before):
                 (self.finished if change.is_same_object else self.departed)[name] = PodSummary.of(name, change.before)
 
 
@@ -91,21 +100,38 @@ def condition_status(body: ObjectBody, path: FieldPath, condition_type: str) -> 
     return next((condition.text(ObjectField(2, "status")) for condition in conditions), "")
 
 
-def _has_finished(pod: StoredObject) -> bool:
+def has_finished(pod: StoredObject) -> bool:
     return pod.body.text(STATUS, PHASE) in ("Succeeded", "Failed")
+
+
+def has_started(pod: StoredObject, container: str = "") -> bool:
+    """Return whether a container has ever run. By default, any container counts."""
+    statuses = (status for field in _STATUS_LISTS for status in pod.body.parts(STATUS, field))
+    selected = [status for status in statuses if container in ("", status.text(NAME))]
+    if not selected:
+        return pod.body.text(STATUS, PHASE) != "Pending"
+    waiting, terminated = ObjectField(1, "waiting"), ObjectField(3, "terminated")
+    return any(
+        not status.has(ObjectField(2, "state"), waiting) or status.has(ObjectField(3, "lastState"), terminated)
+        for status in selected
+    )
+
+
+def template_of(workload: StoredObject) -> ObjectBody:
+    return next(workload.body.parts(*_TEMPLATES.get(workload.kind, TEMPLATE)), ObjectBody({}))
 
 
 def has_volumes(pod: ObjectBody, *, counts_host_paths: bool = False) -> bool:
     """Return whether a pod or a pod template has data that outlives the pod."""
-    volume = (SPEC, _VOLUMES) if pod.is_json else (SPEC, _VOLUMES, ObjectField(2, "volumeSource"))
+    volume = (SPEC, VOLUMES) if pod.is_json else (SPEC, VOLUMES, ObjectField(2, "volumeSource"))
     return pod.has(*volume, _CLAIM) or (counts_host_paths and pod.has(*volume, _HOST_PATH))
 
 
 def claims_of(spec: ObjectBody) -> tuple[str, ...]:
     source = () if spec.is_json else (ObjectField(2, "volumeSource"),)
-    return spec.texts(_VOLUMES, *source, _CLAIM, ObjectField(1, "claimName"))
+    return spec.texts(VOLUMES, *source, _CLAIM, ObjectField(1, "claimName"))
 
 
 def images_of(pod: ObjectBody) -> dict[str, str]:
-    containers = (container for field in _CONTAINER_LISTS for container in pod.parts(SPEC, field))
-    return {container.text(NAME): container.text(ObjectField(2, "image")) for container in containers}
+    containers = (container for field in CONTAINER_LISTS for container in pod.parts(SPEC, field))
+    return {container.text(NAME): container.text(IMAGE) for container in containers}

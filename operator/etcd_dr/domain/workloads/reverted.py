@@ -2,59 +2,34 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterator
 
-from etcd_dr.domain.objects.body import ObjectBody, ObjectField
+from etcd_dr.domain.objects.body import ObjectField
 from etcd_dr.domain.objects.finished_tasks import completion_evidence
 from etcd_dr.domain.objects.stored import ANNOTATIONS, METADATA, SPEC, StoredObject
 from etcd_dr.domain.workloads.deletions import has_finalizers
 from etcd_dr.domain.workloads.impact import EffectCode
 from etcd_dr.domain.workloads.jobs import CRON_JOB_SUSPEND, JOB_SUSPEND
-from etcd_dr.domain.workloads.pods import TEMPLATE, PodChanges, has_volumes, images_of
+from etcd_dr.domain.workloads.pods import CONFIG_CHECKSUM, TEMPLATE, has_volumes, images_of, template_of
 from etcd_dr.domain.workloads.states import ROUTINE_RESOURCES, ClusterStates, Effect, ObjectName
 from etcd_dr.domain.workloads.volumes import CLAIM_TEMPLATES, REPLICAS
 
 _WITH_OWN_RULE = {"persistentvolumeclaims", "persistentvolumes", "secrets"}
-_CONFIG_CHECKSUM = "etcd-dr/config"
-"""The annotation that the chart sets on the operator's pods."""
 _SUSPEND_FIELDS = {"jobs": [JOB_SUSPEND], "cronjobs": [CRON_JOB_SUSPEND], "deployments": [ObjectField(7, "paused")]}
 _CUSTOM_SUSPEND_FIELDS = [ObjectField(0, name) for name in ("suspend", "suspended", "pause", "paused")]
 
 
-def check_stateful_workloads(states: ClusterStates, pods: PodChanges) -> Iterator[Effect]:
-    nodes: dict[ObjectName | None, set[str]] = defaultdict(set)
-    for pod in (*pods.departed.values(), *pods.arrived.values()):
-        nodes[pod.workload].update(filter(None, [pod.node]))
-
+def check_replicas(states: ClusterStates) -> Iterator[Effect]:
     for resource in ("statefulsets", "deployments"):
         is_stateful = resource == "statefulsets"
         for name, before, after in states.changes(resource):
             if before is None or after is None:
                 continue
-            old, new = (next(workload.body.parts(*TEMPLATE), ObjectBody({})) for workload in (before, after))
             has_claims = is_stateful and before.body.has(*CLAIM_TEMPLATES)
-            if not has_claims and not has_volumes(old, counts_host_paths=is_stateful):
+            if not has_claims and not has_volumes(template_of(before), counts_host_paths=is_stateful):
                 continue
-            if images := _describe_images(old, new):
-                location = f", on {', '.join(sorted(nodes[name]))}" if nodes[name] else ""
-                yield Effect(EffectCode.DOWNGRADED, name, images + location)
             if (replicas := before.body.number(*REPLICAS)) < (newer_replicas := after.body.number(*REPLICAS)):
                 yield Effect(EffectCode.SCALED_DOWN, name, f"{newer_replicas} replicas to {replicas}")
-
-    # Some database operators create their pods directly.
-    for name in (name for name, pod in pods.arrived.items() if pod.workload is None and name in pods.departed):
-        before, after = states.before(name), states.after(name)
-        if before and after and has_volumes(before.body) and (images := _describe_images(before.body, after.body)):
-            yield Effect(EffectCode.DOWNGRADED, name, f"{images}, on {pods.departed[name].node}")
-
-
-def _describe_images(before: ObjectBody, after: ObjectBody) -> str:
-    old, new = images_of(before), images_of(after)
-    if old.keys().isdisjoint(new):  # The containers were renamed.
-        new = dict(zip(old, new.values(), strict=False))
-    changes = (f"{new[name]} to {image}" for name, image in old.items() if new.get(name, image) != image)
-    return ", ".join(dict.fromkeys(changes))
 
 
 def check_operator(states: ClusterStates) -> Iterator[Effect]:
@@ -66,7 +41,7 @@ def check_operator(states: ClusterStates) -> Iterator[Effect]:
 
 def _operator_settings(deployment: StoredObject | None) -> tuple[str, ...]:
     for template in deployment.body.parts(*TEMPLATE) if deployment is not None else ():
-        if checksum := template.entries(METADATA, ANNOTATIONS).get(_CONFIG_CHECKSUM):
+        if checksum := template.entries(METADATA, ANNOTATIONS).get(CONFIG_CHECKSUM):
             return checksum, *images_of(template).values()
     return ()
 

@@ -175,6 +175,14 @@ class ClusterStates:
         """Return the last known version, which is that of the restore point if there is no newer state."""
         return self._decode(name, self._newer if self.has_changed(name) else self._restored)
 
+    def find_latest(self, name: ObjectName) -> StoredObject | None:
+        """Like `after`, but also find an unchanged object that `RecordSelector` has not selected."""
+        if self.key_of(name):
+            return self.after(name)
+        records = self._find_restored(name.name)
+        keys = (key for key in records if ObjectName.of_key(key, self._cluster_keys) == name)
+        return next((self._read(key, records) for key in keys), None)
+
     def find_owner(self, owner: OwnerReference, namespace: str) -> tuple[ObjectName, StoredObject] | None:
         """Return an owner at the restore point. If it is encrypted, only its name and API group are compared."""
         records = self._find_restored(owner.name)

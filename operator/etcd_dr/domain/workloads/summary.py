@@ -26,9 +26,10 @@ _TITLES: Mapping[str, str] = {
     EffectCode.WORK_REPEATS: "Finished, but runs again",
     EffectCode.WORK_MAY_REPEAT: "May run again",
     EffectCode.RESULT_REVERTED: "Not repeated, but these changes from the time of its run are reverted",
-    EffectCode.DOWNGRADED: "Downgraded on newer data",
+    EffectCode.DOWNGRADED: "DOWNGRADED on data that a newer image has written",
     EffectCode.SCALED_DOWN: "Scaled down",
-    EffectCode.POD_OVERLAPS: "Starts while its newer pod still runs",
+    EffectCode.IMAGE_REVERTED: "Image reverted",
+    EffectCode.POD_OVERLAPS: "TWO PODS WRITE to one volume",
     EffectCode.VOLUME_ATTACHED: "Stays attached to a machine without Kubernetes knowing it",
     EffectCode.WEBHOOK_STRANDED: "Rejects requests until its pods have left a lost Node",
     EffectCode.POD_STRANDED: "Has pods on a lost Node",
@@ -47,7 +48,7 @@ _PREVENTED_TITLES: Mapping[str, str] = {
     EffectCode.VOLUME_REUSED: "Used later, and reserved so that no other claim gets its data",
     EffectCode.VOLUME_UNPROTECTED: "Set to Retain",
     EffectCode.WORK_REPEATS: "Kept as finished",
-    EffectCode.POD_OVERLAPS: "Waits until its newer pod has stopped",
+    EffectCode.POD_OVERLAPS: "Does not start next to the newer pod on its volume",
     EffectCode.POD_STRANDED: "Evicted from a lost Node as soon as Kubernetes finds it unreachable",
     EffectCode.NODE_FORGOTTEN: "Joined later, and kept (its pods restart)",
     EffectCode.NODE_LOSES_ROLE: "Keeps its control-plane role",
@@ -55,7 +56,10 @@ _PREVENTED_TITLES: Mapping[str, str] = {
 }
 _SHORT_NAMES = {"persistentvolumes": "pv", "persistentvolumeclaims": "pvc"}
 _FORGOTTEN = (EffectCode.VOLUME_FORGOTTEN, EffectCode.SECRET_FORGOTTEN, EffectCode.FINALIZER_FORGOTTEN)
+_KEEP_DELETED = "To keep the data, choose a restore point from before the deletion began."
 _REMEDIES: Mapping[str, str] = {
+    EffectCode.VOLUME_DELETED: _KEEP_DELETED,
+    EffectCode.RESOURCE_DELETED: _KEEP_DELETED,
     EffectCode.VOLUME_ENDANGERED: "To let etcd-dr check, set control_plane_files.encryption_config.",
     EffectCode.RESULT_REVERTED: "If the run made them, start it again afterward. See `etcd-dr docs workloads/jobs`.",
     EffectCode.DOWNGRADED: (
@@ -77,10 +81,7 @@ def heading(impact: WorkloadImpact) -> str:
 def summary_lines(impact: WorkloadImpact, *, is_complete: bool = False) -> list[str]:
     """Return a short list, or none if nothing matters."""
     shown = impact.effects if is_complete else impact.effects[:_MAX_GROUPS]
-    lines = []
-    for group in shown:
-        names = format_objects(group.objects, count=group.count, limit=group.count if is_complete else _MAX_NAMES)
-        lines.append(hint(f"{_title(group)}: {names}", _remedy(group)))
+    lines = [describe_group(group, is_complete=is_complete) for group in shown]
     if omitted := impact.effects[len(shown) :]:
         lines.append("; ".join(f"{_title(group)}: {format_count(group.count, 'object')}" for group in omitted))
     if impact.edits:
@@ -88,6 +89,11 @@ def summary_lines(impact: WorkloadImpact, *, is_complete: bool = False) -> list[
     if impact.other_changes and (impact.effects or is_complete):
         lines.append(_describe_other_changes(impact, limit=None if is_complete else _MAX_RESOURCES))
     return [*lines, *(note[:1].upper() + note[1:] for note in impact.notes)]
+
+
+def describe_group(group: EffectGroup, *, is_complete: bool = False) -> str:
+    names = format_objects(group.objects, count=group.count, limit=group.count if is_complete else _MAX_NAMES)
+    return hint(f"{_title(group)}: {names}", _remedy(group))
 
 
 def _title(group: EffectGroup) -> str:

@@ -7,9 +7,9 @@ import pytest
 from builders.recovery import make_empty_plan
 from etcd_dr.domain.clients.impact import ClientImpact, KeyGroup
 from etcd_dr.domain.clients.leases import LeaseState
+from etcd_dr.domain.recovery.checks.workloads import require_confirmed_impact
 from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, is_same_record
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.planning.workload_plan import require_confirmed_impact
 from etcd_dr.domain.recovery.reporting.report import compose_report, report_markdown
 from etcd_dr.domain.recovery.steps import ProtectWorkloads
 from etcd_dr.domain.workloads.impact import AffectedObject, EffectCode, EffectGroup, WorkloadImpact
