@@ -64,6 +64,10 @@ class HolderSite(LocalNodes):
             response = gateway.call_with_retries("/v3/kv/range", {"key": to_base64(key.encode())})
         return next(iter(response.get("kvs", ())), None)
 
+    def has_key(self, member: str, key: str) -> bool:
+        with self.cluster.member(member).gateway() as gateway:
+            return "kvs" in gateway.call_with_retries("/v3/kv/range", {"key": to_base64(key.encode())})
+
     def value(self, key: str) -> str | None:
         record = self.get(key)
         return b64decode(record.get("value", "")).decode() if record is not None else None

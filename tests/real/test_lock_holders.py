@@ -14,7 +14,7 @@ from etcd_dr.domain.recovery.execution.journal import parse_plan_file
 from etcd_dr.domain.recovery.planning import workload_plan
 from etcd_dr.domain.recovery.steps import FetchSnapshot, PlaceData, StopEtcd, TakeSnapshot
 from etcd_dr.errors import NodeError
-from etcd_dr.workflows.recovery.steps import compare_clients, newer_states
+from etcd_dr.workflows.recovery.steps import newer_states
 from etcd_dr.workflows.recovery.steps.handlers import step_handlers
 from fakes.polling import eventually
 from real.doc_blocks import code_blocks
@@ -26,6 +26,7 @@ pytestmark = pytest.mark.suite("clients")
 
 LEADER = "/service/orders/leader"
 LOCK = "/locks/billing"
+BLOCKED = "blocked-by-etcd-dr"
 
 
 class Contender:
@@ -122,7 +123,7 @@ def test_keys_follow_their_holders_and_every_output_says_so(site):
     assert states(report) == {
         LEADER: ("changed_hands", True),
         "/services/web/old": ("ended", True),
-        "/sessions/new": ("acquired", False),
+        "/sessions/new": ("acquired", True),
         "/service/orders/members/pg1": ("held", False),
     }
     assert report["clients"] == impact == plan.clients.model_dump(mode="json")
@@ -132,7 +133,7 @@ def test_keys_follow_their_holders_and_every_output_says_so(site):
         assert f"stays with its new holder: {LEADER}" in " ".join(text.split())
         assert "/service/orders/: 1 will be reverted (sync)" in " ".join(text.split())
         assert "secret" not in text
-    assert site.keys("/") == ["/service/orders/members/pg1", "/service/orders/sync", LEADER]
+    assert site.keys("/") == ["/service/orders/members/pg1", "/service/orders/sync", "/sessions/new", LEADER]
     assert site.get(LEADER) == acquired
     assert LEADER in site.etcdctl("lease", "timetolive", "--keys", lease)
     site.etcdctl("lease", "revoke", lease)
@@ -167,12 +168,9 @@ def test_keys_of_kubernetes_add_no_lines(site):
     assert dry_run["clients"] is None
 
 
-@pytest.mark.parametrize("is_disk_lost", [False, True], ids=["rollback", "disk loss"])
-def test_holder_of_a_lock_keeps_it(site, contend, is_disk_lost):
+def test_holder_of_a_lock_keeps_it(site, contend):
     holder = contend("holder")
     site.snapshot = site.save()
-    if is_disk_lost:
-        site.wipe("m1")
 
     site.roll_back()
 
@@ -247,45 +245,82 @@ def test_lock_that_is_released_during_the_preparation_is_free(site, contend, mon
     assert site.keys(LOCK) == []
 
 
-@pytest.mark.parametrize(
-    ("module", "limit"), [(workload_plan, "_MAX_COMPARED_BYTES"), (compare_clients, "_MAX_FINAL_KEYS")]
-)
-def test_large_database_gives_a_moved_lock_to_nobody_and_warns(site, contend, monkeypatch, module, limit):
-    site.hold(LEADER, "pg1")
-    site.hold("/members/pg1", "primary")
-    site.snapshot = site.save()
-    contend("holder")
-    monkeypatch.setattr(module, limit, 0)
-    after_step(monkeypatch, TakeSnapshot, lambda: hand_over(site, "pg2"))
-
-    report = site.roll_back()
-
-    assert site.keys("/") == ["/members/pg1"]
-    assert "/members/pg1" in report["afterwards"][0]
-
-
-def test_failed_check_after_the_stop_does_not_extend_the_outage(site, monkeypatch):
+def test_large_database_blocks_the_locks_until_the_command_of_the_manual_frees_one(site, contend, monkeypatch):
     site.hold(LEADER, "pg1")
     site.snapshot = site.save()
     hand_over(site, "pg2")
-    after_step(monkeypatch, StopEtcd, lambda: monkeypatch.setattr(newer_states, "_download_member", fail))
+    holder = contend("holder")
+    monkeypatch.setattr(workload_plan, "_MAX_COMPARED_BYTES", 0)
+    after_step(monkeypatch, TakeSnapshot, lambda: site.hold("/late/leader", "pg3"))
+    [unblock] = [block for block in code_blocks(MANUAL) if "etcdctl txn" in block]
 
-    result = site.cli("restore", site.snapshot, "--allow-data-loss", "--yes")
+    report = site.roll_back()
 
-    assert result.status == 0, result.err
-    assert "cannot check whether a lock has changed hands" in " ".join(result.err.split())
+    [placeholder] = site.keys(LOCK)
+    assert placeholder != holder.key
+    assert {site.value(key) for key in (LEADER, placeholder, "/late/leader")} == {BLOCKED}
+    assert LEADER in report["afterwards"][0]
+    site.run_script(unblock)
+    assert site.value(LEADER) is None
+    site.hold(LEADER, "pg2")
+    site.run_script(unblock)
     assert site.value(LEADER) == "pg2"
 
 
-def test_undoing_a_restore_returns_the_keys_whose_leases_it_discarded(site):
+def test_locks_are_blocked_if_their_holders_cannot_be_checked_after_the_stop(site, contend, monkeypatch):
+    holder = contend("holder")
     site.snapshot = site.save()
-    site.hold("/sessions/1", "token")
-    site.snapshot = site.roll_back()["safety_snapshot"]["snapshot_id"]
-    assert site.keys("/") == []
+    after_step(monkeypatch, TakeSnapshot, lambda: site.etcdctl("put", "/other", "write"))
+    after_step(monkeypatch, StopEtcd, lambda: monkeypatch.setattr(newer_states, "_download_member", fail))
 
     site.roll_back()
 
-    assert site.value("/sessions/1") == "token"
+    assert holder.key not in site.keys(LOCK)
+    assert [site.value(key) for key in site.keys(LOCK)] == [BLOCKED]
+
+
+@pytest.mark.suite("integration")
+def test_disk_loss_asks_before_it_discards_a_value_that_may_be_data(site):
+    lease = site.hold(LEADER, "pg1")
+    idle_lease = site.grant()
+    site.snapshot = site.save()
+    site.wipe("m1")
+
+    dry_run = site.cli("restore", "--dry-run", "--yes")
+    refused = site.cli("restore", "--yes")
+    assert (dry_run.status != 0, refused.status != 0, site.is_running("m1")) == (True, True, False)
+    site.roll_back("--ignore-check", "clients.leases")
+
+    assert LEADER in dry_run.out
+    assert "--ignore-check clients.leases" in " ".join(refused.err.split())
+    assert site.value(LEADER) == BLOCKED
+    assert {lease, idle_lease}.isdisjoint(site.etcdctl("lease", "list").split())
+
+
+def test_lease_without_keys_ends_after_a_disk_loss(site):
+    site.etcdctl("put", "/config", "x")
+    lease = site.grant()
+    site.snapshot = site.save()
+    site.wipe("m1")
+
+    site.roll_back()
+
+    assert lease not in site.etcdctl("lease", "list")
+    assert site.value("/config") == "x"
+
+
+def test_blocked_keys_stay_blocked_through_a_second_restore(site, contend):
+    contend("holder")
+    site.snapshot = site.save()
+    site.wipe("m1")
+    site.snapshot = site.roll_back()["snapshot"]["snapshot_id"]
+    blocked = site.keys(LOCK)
+    site.wipe("m1")
+
+    site.roll_back()
+
+    assert site.keys(LOCK) == blocked
+    assert blocked[0] in site.etcdctl("lease", "timetolive", "--keys", blocked[0].rpartition("/")[2])
 
 
 def test_mistake_in_data_with_a_long_lease_is_undone_without_an_alarm(site):
@@ -299,16 +334,38 @@ def test_mistake_in_data_with_a_long_lease_is_undone_without_an_alarm(site):
     assert not any("/tokens/" in task for task in report["afterwards"])
 
 
-def test_rebuild_from_a_stopped_member_warns_about_locks(fresh_cluster, tmp_path, stock_tools):
+@pytest.mark.suite("integration")
+@pytest.mark.parametrize("is_running", [False, True], ids=["stopped", "running"])
+def test_rebuild_blocks_a_lock_whose_handover_the_member_has_missed(fresh_cluster, tmp_path, stock_tools, is_running):
     site = HolderSite(fresh_cluster(size=3), tmp_path, stock_tools)
     site.hold(LEADER, "pg1")
+    eventually(lambda: site.has_key("m1", LEADER))
     site.stop("m1")
+    hand_over(site, "pg2")
     site.wipe("m2", "m3")
+    if is_running:
+        site.cluster.member("m1").start()
+        site.cluster.member("m1").wait_until_serving()
 
-    assert "a lock returns to its former holder" in site.plan().read_text()
+    plan, result = site.recover("--ignore-check", "clients.leases")
+
+    assert [group["names"] for group in plan["clients"]["leased"]] == [["leader"]]
+    assert result["report"]["verification"]["is_as_predicted"] is True
+    assert site.value(LEADER) == BLOCKED
 
 
-def test_restore_stops_if_the_confirmed_holder_can_no_longer_be_read(site, monkeypatch):
+def test_rebuild_that_loses_nothing_keeps_the_holder(fresh_cluster, tmp_path, stock_tools):
+    site = HolderSite(fresh_cluster(size=2), tmp_path, stock_tools)
+    site.hold(LEADER, "pg1")
+    eventually(lambda: site.has_key("m1", LEADER))
+    site.wipe("m2")
+
+    site.recover()
+
+    assert site.value(LEADER) == "pg1"
+
+
+def test_restore_stops_before_it_discards_a_value_that_the_plan_has_not_named(site, monkeypatch):
     site.hold(LEADER, "pg1")
     site.snapshot = site.save()
     hand_over(site, "pg2")
@@ -317,7 +374,7 @@ def test_restore_stops_if_the_confirmed_holder_can_no_longer_be_read(site, monke
 
     result = site.cli("recover", "run", "--plan", plan, "--yes")
 
-    assert "cannot keep the locks with their current holders" in " ".join(result.err.split())
+    assert "clients.leases" in result.err
     assert site.value(LEADER) == "pg2"
 
 
@@ -373,9 +430,9 @@ def test_snapshot_after_the_restore_does_not_continue_the_discarded_history(site
     assert site.cli("keys", "get", "/mistake", "--from", "latest").status != 0
 
 
-def test_point_in_time_restore_frees_a_key_that_changes_hands_later_in_the_log(site, tmp_path):
+def test_point_in_time_restore_blocks_a_key_that_changes_hands_later_in_the_log(site, tmp_path):
     site.hold(LEADER, "pg1")
-    site.hold("/services/web/1", "192.0.2.1")
+    site.hold("/tokens/1", "token", site.grant(12 * 3600))
     site.save()
     directory = tmp_path / "operator"
     directory.mkdir()
@@ -385,7 +442,7 @@ def test_point_in_time_restore_frees_a_key_that_changes_hands_later_in_the_log(s
     try:
         site.etcdctl("put", "/right", "x")
         revision = site.get("/right")["mod_revision"]
-        site.etcdctl("del", "--prefix", "/services/")
+        site.etcdctl("del", "--prefix", "/tokens/")
         hand_over(site, "pg2")
         last = ("--at-revision", site.get(LEADER)["mod_revision"], "-o", "json")
         recorder.wait_for(lambda: "selection_warnings" not in site.cli("snapshot", "show", *last).out, "the change log")
@@ -396,7 +453,7 @@ def test_point_in_time_restore_frees_a_key_that_changes_hands_later_in_the_log(s
     result = site.cli("restore", "--at-revision", revision, "--allow-data-loss", "--yes")
 
     assert result.status == 0, result.err
-    assert (site.value(LEADER), site.value("/services/web/1")) == (None, "192.0.2.1")
+    assert (site.value(LEADER), site.value("/tokens/1")) == (BLOCKED, "token")
 
 
 def test_watcher_is_told_to_read_its_keys_again(site):

@@ -8,14 +8,15 @@ from contextlib import ExitStack
 
 import pytest
 
+from etcd_dr.domain.recovery.planning import workload_plan
 from fakes.polling import eventually
-from real.doc_blocks import code_blocks
-from real.key_holders import MANUAL, HolderSite
+from real.key_holders import HolderSite
 from real.peers.patroni import PREFIX, OrderWriter, patroni_pair
 
 pytestmark = [pytest.mark.suite("clients"), pytest.mark.timeout(900)]
 
 STRICT = {"synchronous_mode": True, "synchronous_mode_strict": True}
+DEFAULT_TIMING = {"ttl": 30, "loop_wait": 1, "retry_timeout": 10}
 LEADER = f"{PREFIX}leader"
 
 
@@ -50,9 +51,7 @@ class Shop(HolderSite):
     def settle(self):
         """Return the primary, after each Patroni has acted on the restored keys several times."""
         for node in (self.pg1, self.pg2):
-            for _ in range(3):
-                last_seen = node.status().get("dcs_last_seen", 0)
-                wait(lambda node=node, last_seen=last_seen: node.status().get("dcs_last_seen", 0) > last_seen)
+            node.await_cycles(3)
         primary = wait(lambda: next((n for n in (self.pg1, self.pg2) if n.is_leader() and n.is_writable()), None))
         self.await_rows()
         return primary
@@ -72,9 +71,10 @@ def open_shop(fresh_cluster, tmp_path, stock_tools):
         yield lambda **settings: Shop(fresh_cluster(size=1), tmp_path, stock_tools).open(stack, **settings)
 
 
-def assert_intact(shop, *, primary):
+def assert_intact(shop, *, primary=None):
+    """After an election, any server that has all rows may be the primary."""
     actual = shop.settle()
-    assert (actual.name, shop.count_lost_rows(actual), shop.writer.max_primaries) == (primary, 0, 1)
+    assert (actual.name, shop.count_lost_rows(actual), shop.writer.max_primaries) == (primary or actual.name, 0, 1)
     shop.await_standby(shop.pg1 if actual is shop.pg2 else shop.pg2)
 
 
@@ -117,45 +117,58 @@ def test_exact_rollback_after_a_switchover_promotes_the_former_primary_even_if_p
     assert LEADER in report["afterwards"][0]
 
 
-def test_disk_loss_without_a_switchover_leaves_the_primary_alone(open_shop):
-    shop = open_shop()
-    timeline = shop.pg1.status()["timeline"]
-    shop.wipe("m1")
-
-    shop.roll_back()
-
-    assert_intact(shop, primary="pg1")
-    assert shop.pg1.status()["timeline"] == timeline
-
-
 @pytest.mark.parametrize("settings", [{}, STRICT], ids=["asynchronous", "strict"])
-def test_disk_loss_after_a_switchover_loses_nothing_with_the_procedure_of_the_manual(open_shop, settings):
-    shop = open_shop(**settings)
-    shop.switch_over()
+@pytest.mark.parametrize("primary", ["pg1", "pg2"], ids=["no switchover", "switchover"])
+def test_disk_loss_loses_no_row(open_shop, settings, primary):
+    shop = open_shop(**settings, **DEFAULT_TIMING)
+    if primary == "pg2":
+        shop.switch_over()
     shop.wipe("m1")
-    dry_run = " ".join(shop.cli("restore", "--dry-run").out.split())
-    [delete_keys] = [block for block in code_blocks(MANUAL) if "etcdctl del" in block]
 
-    shop.pg1.stop()
+    report = shop.roll_back()
+
+    assert_intact(shop)
+    assert LEADER in report["afterwards"][0]
+
+
+@pytest.mark.parametrize("primary", ["pg1", "pg2"], ids=["no switchover", "switchover"])
+def test_standby_that_lags_and_reconnects_first_does_not_take_over(open_shop, primary):
+    shop = open_shop(**DEFAULT_TIMING)
+    if primary == "pg2":
+        shop.switch_over()
+    leader, standby = (shop.pg2, shop.pg1) if primary == "pg2" else (shop.pg1, shop.pg2)
+    standby.stop()
+    shop.await_rows()
+    shop.wipe("m1")
+    leader.stop()
+
     shop.roll_back()
-    shop.run_script(delete_keys)
-    wait(lambda: shop.value(LEADER) == "pg2")
-    shop.pg1.start()
+    standby.start()
+    standby.await_cycles(3)
+    leader.start()
 
-    assert_intact(shop, primary="pg2")
-    assert f"May have expired or changed hands, and is restored unchanged: {LEADER}" in dry_run
-    assert "stop the clients that must not take over" in dry_run
+    assert_intact(shop, primary=primary)
 
 
-def test_disk_loss_after_a_switchover_keeps_the_primary_if_a_later_snapshot_shows_the_switchover(open_shop):
-    shop = open_shop()
+def test_disk_loss_after_a_switchover_loses_no_row_if_a_later_snapshot_shows_the_switchover(open_shop):
+    shop = open_shop(**DEFAULT_TIMING)
     shop.switch_over()
     shop.save()
     shop.wipe("m1")
 
     shop.roll_back()
 
-    assert_intact(shop, primary="pg2")
+    assert_intact(shop)
+
+
+def test_rollback_of_a_large_database_after_a_switchover_loses_no_row(open_shop, monkeypatch):
+    shop = open_shop(**DEFAULT_TIMING)
+    shop.switch_over()
+    monkeypatch.setattr(workload_plan, "_MAX_COMPARED_BYTES", 0)
+
+    shop.roll_back()
+
+    assert_intact(shop)
 
 
 def test_disk_loss_after_a_switchover_keeps_the_primary_that_has_filled_the_empty_cluster(open_shop):

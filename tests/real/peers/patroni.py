@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from etcd_dr.adapters.programs import free_ports
+from fakes.polling import eventually
 from real.peers.local_cluster import LocalCluster
 from real.peers.server import Server
 from real.programs import tools_directory
@@ -42,6 +43,7 @@ class PatroniNode(Server):
         self.name = directory.name
         self.config = directory / "patroni.yml"
         self.sql_port = 0
+        self._has_run = False
         self._etcd = etcd
         self._programs = programs
         self._settings = settings
@@ -58,6 +60,8 @@ class PatroniNode(Server):
 
     def is_ready(self) -> bool:
         status = self.status()
+        if self._has_run:  # There may be no primary from which to stream.
+            return status.get("state") == "running" and "dcs_last_seen" in status
         return status.get("replication_state") == "streaming" or self.is_leader()
 
     def status(self, path: str = "/patroni") -> dict[str, Any]:
@@ -93,6 +97,13 @@ class PatroniNode(Server):
         assert self._process is not None
         self._process.terminate()
         self._process.wait(200)
+        self._has_run = True
+
+    def await_cycles(self, count: int) -> None:
+        """Wait until Patroni has read etcd this many times."""
+        for _ in range(count):
+            last_seen = self.status().get("dcs_last_seen", 0)
+            eventually(lambda seen=last_seen: self.status().get("dcs_last_seen", 0) > seen, interval_seconds=0.3)
 
     def kill(self) -> None:
         super().kill()

@@ -15,6 +15,8 @@ from etcd_dr.domain.text import format_count, format_duration
 from etcd_dr.hints import hint
 
 CLIENTS_FACT = "clients"
+_NOTICE_SECONDS = 1
+"""etcd's Go client looks for expired leases once a second (client/v3/lease.go, deadlineLoop)."""
 
 
 def current_impact(position: RecoveryPosition) -> ClientImpact:
@@ -49,7 +51,8 @@ def remaining_wait_seconds(position: RecoveryPosition, entries: Sequence[Journal
     """Return how long the new cluster must not start, because clients may rely on leases of the old one."""
     plan = position.plan
     step = plan.protection_step
-    if step is None:
+    wait_seconds = current_impact(position).wait_seconds
+    if step is None or not wait_seconds or position.has_installed_data:
         return 0.0
     down_since = plan.made_at
     if plan.facts.has_quorum or step.serving_member is not None:
@@ -57,4 +60,4 @@ def remaining_wait_seconds(position: RecoveryPosition, entries: Sequence[Journal
         times = (entry.at for entry in entries if entry.kind is EntryKind.DONE and entry.step in stops)
         down_since = max(times, default=now)
     elapsed_seconds = max(0.0, (now - down_since).total_seconds())  # Another machine may have recorded the time.
-    return max(0.0, current_impact(position).wait_seconds - elapsed_seconds)
+    return max(0.0, wait_seconds + _NOTICE_SECONDS - elapsed_seconds)

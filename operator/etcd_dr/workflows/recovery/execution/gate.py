@@ -133,7 +133,7 @@ class Gate:
         seconds = remaining_wait_seconds(
             execution.position, execution.recorder.entries, now=execution.context.clock.now()
         )
-        if seconds and not execution.position.has_installed_data:
+        if seconds:
             execution.ports.on_wait(f"the leases of the old cluster expire in {format_duration(seconds)}")
             execution.ports.pause(seconds)
 
