@@ -785,6 +785,21 @@ def test_volume_that_needs_no_protection_does_not_stop_an_exact_restore(restore,
     assert restore.impact.destroyed == []
 
 
+@pytest.mark.parametrize(("count", "is_shared"), [(3, False), (4, True)])
+def test_volume_with_many_writers_is_shared_by_design(restore, count, is_shared):
+    tasks = [writer(f"task-{number}", owner=None) for number in range(count)]
+
+    effects = restore([*WORKERS, writer("old", owner=None)], [*WORKERS, *tasks])
+
+    assert effects == ([] if is_shared else ["pod.overlaps old prevented"])
+
+
+def test_pod_does_not_wait_for_one_with_another_name_on_an_unreachable_node(restore):
+    down = [node("w1"), node("w2", taints=UNREACHABLE)]
+
+    assert restore([*WORKERS, writer("old", owner=REPLICA_SET)], [*down, writer("new", "w2", owner=REPLICA_SET)]) == []
+
+
 def test_host_path_on_another_node_is_another_volume(restore):
     old, new = (writer("db-0", name, uid=name, volume=host_path("/data")) for name in ("w1", "w2"))
 

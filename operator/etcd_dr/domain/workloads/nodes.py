@@ -67,9 +67,10 @@ class LostNodes:
             if not _is_down(before):
                 self.schedulable.append(name)
 
-    def is_up(self, name: str) -> bool:
+    def is_down(self, name: str) -> bool:
+        """Return whether a Node was lost, or was down in the newer state for any other reason."""
         node = self._states.after(ObjectName("nodes", "", name))
-        return node is not None and not _is_down(node)
+        return name in self.names or (node is not None and _is_down(node))
 
 
 def closed_to_new_pods(node: StoredObject) -> StoredObject:

@@ -116,7 +116,7 @@ class OverlapRule:
         if old.name in rivals:  # The others already run next to that pod.
             return [rivals[old.name]]
         # Kubernetes does not wait for a pod on a Node that is down either, unless it needs its name.
-        running = (rivals[name] for name in sorted(rivals) if self._lost.is_up(rivals[name].summary.node))
+        running = (rivals[name] for name in sorted(rivals) if not self._lost.is_down(rivals[name].summary.node))
         return [] if old.pod.is_terminating else list(running)
 
     def _overlaps_in_every_rollout(self, old: Writer) -> bool:
@@ -128,7 +128,7 @@ class OverlapRule:
 
     def _plan_handover(self, old: Writer, rivals: Sequence[Writer]) -> _Handover | None:
         if rivals[0].name == old.name:
-            return self._take_over_name(old, rivals[0]) if self._lost.is_up(rivals[0].summary.node) else None
+            return None if self._lost.is_down(rivals[0].summary.node) else self._take_over_name(old, rivals[0])
         if any(self._states.existed(rival.name) for rival in rivals):
             return None
         edits = [Edit(old.name, _waiting_for(rivals, old.pod), f"schedule it after {_describe(rivals)} has stopped")]

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import json
-from collections import defaultdict
+import posixpath
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from pathlib import PurePosixPath
 from typing import NamedTuple
 
 from etcd_dr.domain.objects.body import ObjectBody, ObjectField
 from etcd_dr.domain.objects.stored import ANNOTATIONS, METADATA, NAME, SPEC, StoredObject
+from etcd_dr.domain.protobuf import iter_fields
 from etcd_dr.domain.workloads.pods import (
     CONFIG_CHECKSUM,
     CONTAINER_LISTS,
@@ -47,6 +48,9 @@ _SOURCES = {
     "portworxVolume": (24, 3),
     "csi": (28, 2),
 }
+_KINDS_BY_NUMBER = {number: kind for kind, (number, _) in _SOURCES.items()}
+_MAX_WRITERS = 3
+"""An application can have a backup job or a helper next to it. A volume with more writers is shared by design."""
 _TIME_ZONE_FILES = ("/etc/localtime", "/etc/timezone", "/usr/share/zoneinfo")
 _SYSTEM_DIRECTORIES = (
     *("/boot", "/dev", "/etc", "/lib", "/opt/cni", "/proc", "/run", "/sys", "/usr", "/var/log", "/var/run"),
@@ -104,6 +108,11 @@ class Writers:
                 self.newer[name] = writer
                 for volume in writer.volumes:
                     self._newer_by_volume[volume].append(writer)
+        for writers in (self.restored, self.newer):
+            running = (writer for writer in writers.values() if writer.summary.node and not has_finished(writer.pod))
+            for volume, count in Counter(volume for writer in running for volume in writer.volumes).items():
+                if count > _MAX_WRITERS:
+                    self._newer_by_volume.pop(volume, None)
 
     def newer_on(self, volume: Volume) -> list[Writer]:
         return self._newer_by_volume.get(volume, [])
@@ -178,7 +187,9 @@ def _written_volumes(pod: ObjectBody, name: ObjectName, *, is_daemon: bool) -> d
 def _lasting_sources(pod: ObjectBody) -> Iterator[tuple[str, Volume]]:
     for entry in pod.parts(SPEC, VOLUMES):
         fields = entry if entry.is_json else next(entry.parts(ObjectField(2, "volumeSource")), entry.empty())
-        for kind, (number, read_only_number) in _SOURCES.items():
+        kinds = fields.content if fields.is_json else (_KINDS_BY_NUMBER.get(n) for n, _ in iter_fields(fields.content))
+        for kind in (kind for kind in kinds if kind in _SOURCES):
+            number, read_only_number = _SOURCES[kind]
             source = next(fields.parts(ObjectField(number, kind)), None)
             if source is not None and not source.is_true(ObjectField(read_only_number, "readOnly")):
                 yield entry.text(NAME), _identify(kind, source, node=pod.text(*NODE_NAME))
@@ -188,7 +199,7 @@ def _identify(kind: str, source: ObjectBody, *, node: str) -> Volume:
     if kind == _CLAIM:
         return Volume(kind, source.text(ObjectField(1, "claimName")))
     if kind == _HOST_PATH:
-        return Volume(kind, str(PurePosixPath(source.text(ObjectField(1, "path")))), place=node)
+        return Volume(kind, posixpath.normpath(source.text(ObjectField(1, "path"))), place=node)
     return Volume(kind, json.dumps(source.content, sort_keys=True) if source.is_json else source.content.hex())
 
 
@@ -221,4 +232,4 @@ def _is_node_agent(pod: ObjectBody, host_paths: list[str]) -> bool:
 
 
 def _is_system_path(path: str) -> bool:
-    return path == "/" or any(PurePosixPath(path).is_relative_to(directory) for directory in _SYSTEM_DIRECTORIES)
+    return path == "/" or any(f"{path}/".startswith(f"{directory}/") for directory in _SYSTEM_DIRECTORIES)
