@@ -78,18 +78,19 @@ def test_rebuild_stops_for_a_mistyped_password_and_asks_nothing_for_the_right_on
     nodes.wipe("m2")
     if not is_running:
         nodes.stop("m1")
+    plan = nodes.plan()
 
     nodes.configure_password("mistyped")
-    refused = nodes.cli("restore", "--yes", "-o", "json")
+    refused = nodes.cli("recover", "run", "--plan", plan, "--yes", "-o", "json")
     was_running = nodes.is_running("m1")
     nodes.configure_password("original")
-    result = nodes.cli("restore", "--yes")
+    result = nodes.cli("recover", "run", "--plan", plan, "--yes")
 
-    assert refused.error["code"] == "recovery.check_failed"
+    assert refused.error["code"] == "recovery.check_failed", refused.error
     assert "--ignore-check login.password" in refused.error["next_step"]
     assert was_running is is_running
     assert result.status == 0, result.err
-    assert "password" not in (result.out + result.err).replace(str(nodes.directory), "")
+    assert "password" not in (plan.read_text() + result.out + result.err).replace(str(nodes.directory), "")
     assert nodes.accepts("original")
 
 
@@ -122,8 +123,9 @@ def test_restore_after_a_disk_loss_needs_consent_to_set_a_rotated_password(make_
     assert [difference["code"] for difference in drill.document["differences"]] == ["login.changed"], drill.err
     assert dry_run.status != 0
     assert "login.password" in dry_run.out + dry_run.err
-    assert saved_plan.error["code"] == "recovery.check_failed"
+    assert saved_plan.error["code"] == "recovery.check_failed", saved_plan.error
     assert not leftovers
+    assert "login.changed" not in (nodes.directory / "plan.json").read_text()  # The drill may have used another one.
     assert result.status == 0, result.err
     assert "bob" in result.out
     assert nodes.accepts("rotated")
@@ -136,7 +138,7 @@ def test_rollback_across_a_rotation_keeps_the_current_password(make_nodes: MakeN
     snapshot_id = nodes.save_snapshot()
     nodes.rotate_password("rotated")
 
-    result = nodes.cli("restore", "--snapshot", snapshot_id, "--roll-back", "--yes")
+    result = nodes.cli("restore", snapshot_id, "--roll-back", "--yes")
 
     output = " ".join((result.out + result.err).split())
     assert result.status == 0, result.err
@@ -151,9 +153,9 @@ def test_cluster_without_authentication_does_not_prove_a_password(make_nodes: Ma
     nodes.stock_tools.etcdctl_with_retries(nodes.cluster, "auth", "disable")
     nodes.configure_password("mistyped")
 
-    result = nodes.cli("restore", "--snapshot", snapshot_id, "--roll-back", "--yes", "-o", "json")
+    result = nodes.cli("restore", snapshot_id, "--roll-back", "--yes", "-o", "json")
 
-    assert result.error["subject"] == "check login.password"
+    assert result.error["subject"] == "check login.password", result.error
 
 
 def test_cluster_that_was_bootstrapped_again_does_not_prove_a_password(make_nodes: MakeNodes) -> None:
@@ -166,6 +168,6 @@ def test_cluster_that_was_bootstrapped_again_does_not_prove_a_password(make_node
     nodes.enable_authentication("generated")
     nodes.configure_password("generated")
 
-    result = nodes.cli("restore", "--snapshot", snapshot_id, "--roll-back", "--yes", "-o", "json")
+    result = nodes.cli("restore", snapshot_id, "--roll-back", "--yes", "-o", "json")
 
-    assert result.error["subject"] == "check login.password"
+    assert result.error["subject"] == "check login.password", result.error

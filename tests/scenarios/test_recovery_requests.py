@@ -17,6 +17,7 @@ from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
 from etcd_dr.domain.snapshots.catalog import StoreCatalog
 from etcd_dr.errors import Failure, IdentityMissing, NodeFault
+from fakes.login import FakeLogin, fake_hash
 from fakes.request_api import FakeRequestApi
 from scenarios.recovery_controller import ControllerDriver, spec_patches
 
@@ -554,3 +555,17 @@ def test_does_not_interfere_with_a_recovery_started_from_the_cli(
     driver.assert_phase(RequestPhase.BLOCKED, error_code="recovery.locked")
     assert driver.details.assessment is None
     assert driver.details.held is False
+
+
+def test_no_plan_is_proposed_if_the_password_does_not_match_the_data(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    recovery.save_snapshot(replace(recovery.database, users={"root": fake_hash("original")}))
+    recovery.login = FakeLogin("root", "generated again")
+    create_request(api)
+
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.BLOCKED, error_code="recovery.check_failed")
+    assert driver.details.plan is None
+    assert_not_started(recovery)

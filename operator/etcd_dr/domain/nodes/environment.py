@@ -468,24 +468,16 @@ def compare_login(
     usernames = format_other_users(users, login.user) if users is not None else ""
     if users is not None and not usernames and (result == LoginResult.FITS or not login.user):
         return
+    code = "login.of_then"
+    summary = f"the restore reverts etcd users and their passwords to the snapshot taken at {snapshot_time}"
     if result == LoginResult.CHANGED:
-        yield EnvironmentDifference(
-            code="login.changed",
-            summary=f"the password of etcd user {login.user} was changed after the snapshot was taken at "
-            f"{snapshot_time}",
-            after=hint(
-                "A restore sets the configured password if the running cluster accepts it. Otherwise, it asks first.",
-                reset_passwords_hint(usernames) if usernames else None,
-            ),
-            hinders=False,
+        code = "login.changed"
+        summary = (
+            f"the configured password of etcd user {login.user} did not match the snapshot taken at {snapshot_time}, "
+            "so it has been changed since or is wrong"
         )
-        return
-    yield EnvironmentDifference(
-        code="login.of_then",
-        summary=f"the restore reverts etcd users and their passwords to the snapshot taken at {snapshot_time}",
-        after=reset_passwords_hint(usernames) if usernames else "",
-        hinders=False,
-    )
+    after = reset_passwords_hint(usernames) if usernames else ""
+    yield EnvironmentDifference(code=code, summary=summary, after=after, hinders=False)
 
 
 def find_login_problem(
@@ -528,6 +520,6 @@ def format_other_users(users: KnownUsers, login: str) -> str:
 def reset_passwords_hint(usernames: str) -> str:
     return hint(
         f"The passwords of these etcd users revert to their values in the snapshot: {usernames}.",
-        "After the recovery, reset each password that was changed after the snapshot was taken:",
+        "If a password was changed after the snapshot was taken, set it again in the recovered cluster:",
         ShellCommand("etcdctl user passwd NAME"),
     )

@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.config.target import Target
+from etcd_dr.domain.auth_users import LoginResult
 from etcd_dr.domain.nodes.environment import (
     EnvironmentDifference,
     LoginIdentity,
@@ -283,6 +284,8 @@ class RestoreEnvironment:
     list_keys: ListKeys | None = None
     login: LoginIdentity | None = None
     """The etcd credentials in use. If None, they are derived from `target`."""
+    compares_password: bool = False
+    """Whether the caller compares the password with the data. A recorded mismatch may concern another password."""
     unsealer: Unsealer | None = None
 
 
@@ -291,12 +294,14 @@ EnvironmentComparison = Callable[[Snapshot, RestoreEnvironment], Iterator[Enviro
 
 def _compare_authentication(snapshot: Snapshot, environment: RestoreEnvironment) -> Iterator[EnvironmentDifference]:
     etcd = environment.target.etcd
-    expects = snapshot.expects
+    users = snapshot.expects.users if snapshot.expects is not None else None
+    if environment.compares_password and users is not None and users.result == LoginResult.CHANGED:
+        users = users.replace(result="")
     if etcd is not None:
         yield from compare_login(
             taken_at=snapshot.taken_at,
             is_auth_enabled=snapshot.manifest.database.auth_enabled,
-            users=expects.users if expects is not None else None,
+            users=users,
             login=environment.login or LoginIdentity(user=etcd.username or "", has_certificate=etcd.cert is not None),
         )
 

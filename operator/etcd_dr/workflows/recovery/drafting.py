@@ -152,6 +152,7 @@ def _with_environment_differences(
         session.restore_environment(snapshot),
         control_plane=_old_nodes(session.control_plane, result.assessment),
         restores_database=restores,
+        compares_password=True,
         replaced_files={step.node: tuple(step.files) for step in plan.steps if isinstance(step, ReplaceFiles)},
         planned_files=planned_files,
     )
