@@ -10,14 +10,28 @@ from dataclasses import replace
 
 import pytest
 
-from builders.workloads import DELETING, SYSTEM_NAMESPACES, claim, compressed, entry, key_of, make, node, pod, volume
+from builders.workloads import (
+    CLAIM_VOLUME,
+    DELETING,
+    SYSTEM_NAMESPACES,
+    claim,
+    compressed,
+    entry,
+    key_of,
+    make,
+    node,
+    pod,
+    pod_spec,
+    volume,
+)
 from etcd_dr.adapters.kubernetes.encryption import read_keys
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.operator.recovery_requests import plan_fields
 from etcd_dr.domain.recovery.execution.journal import parse_plan_file
-from etcd_dr.domain.recovery.planning import workload_plan
 from etcd_dr.domain.recovery.steps import PlaceData
 from etcd_dr.errors import NodeError
+from etcd_dr.workflows.recovery.checks import consent
+from etcd_dr.workflows.recovery.execution import gate
 from etcd_dr.workflows.recovery.steps import compare_workloads, workload_step
 from etcd_dr.workflows.recovery.steps.execution import RecoveryLimits
 from etcd_dr.workflows.recovery.steps.handlers import step_handlers
@@ -120,11 +134,68 @@ def test_exact_restore_changes_nothing_and_needs_consent_to_destroy_data(site):
     plan = site.save_plan("--exact")
     for refused in (site.restore("--exact", "--yes"), site.cli("recover", "run", "--plan", plan, "--yes")):
         assert refused.status != 0
-        assert "To keep pv/disk" in " ".join(refused.err.split())
+        assert "DATA IS DELETED: pv/disk" in " ".join(refused.err.split())
     assert site.get(NEWER_NODE)
 
     assert site.restore("--exact", "--yes", "--ignore-check", "workloads.data").status == 0
     assert (site.policy, site.get(NEWER_NODE), site.get(node("w1"))) == ("Delete", None, node("w1"))
+
+
+def database(uid, image="db:16"):
+    spec = pod_spec(image, volumes=[CLAIM_VOLUME])
+    return pod("db", "w2", uid=uid, owner=make("Database", "db"), spec=spec)
+
+
+@pytest.fixture
+def site_with_database(site):
+    site.put(database("old"))
+    site.snapshot = site.save()
+    return site
+
+
+def test_downgrade_stops_yes_and_is_asked_about(site_with_database):
+    site = site_with_database
+    site.put(database("new", "db:17"))
+
+    plan = site.save_plan()
+    for refused in (site.restore("--yes"), site.cli("recover", "run", "--plan", plan, "--yes")):
+        assert refused.status != 0
+        assert "pods/db in shop (db:17 to db:16, on w2)" in " ".join(refused.err.split())
+    assert re.search(r"warning +after the restore, 1 workload", site.restore("--dry-run").out)
+    assert re.search(r"(?i)failed +after the restore, 1 workload", site.restore("--dry-run", "--yes").out)
+
+    with site.spawn("restore", site.snapshot, "--allow-data-loss") as terminal:
+        terminal.answer("Accept the risk to this data", "yes")
+        terminal.sendline(terminal.confirmation())
+        assert terminal.status_after("recovered and verified") == 0
+
+
+def test_downgrade_that_a_saved_plan_does_not_state_stops_it(site_with_database):
+    site = site_with_database
+    plan = site.save_plan()
+    site.put(newer := database("new", "db:17"))
+
+    refused = site.cli("recover", "run", "--plan", plan, "--yes")
+
+    assert refused.status != 0
+    assert "The plan did not state this" in " ".join(refused.err.split())
+    assert site.get(newer) == newer
+
+
+def test_pod_that_is_replaced_again_during_the_preparation_stops_first(site_with_database, monkeypatch):
+    site = site_with_database
+    site.put(database("new"))
+    is_stale = gate.is_protection_stale
+
+    def replace_pod_first(*arguments):
+        site.put(database("newest"))
+        return is_stale(*arguments)
+
+    monkeypatch.setattr(gate, "is_protection_stale", replace_pod_first)
+
+    assert site.restore("--yes").status == 0
+    metadata = site.get(database("old"))["metadata"]
+    assert (metadata["uid"], "deletionTimestamp" in metadata) == ("newest", True)
 
 
 def test_changes_after_the_plan_are_protected_too(site):
@@ -302,7 +373,7 @@ def test_recovery_without_names_in_the_store_is_resumed_on_two_machines(fresh_cl
     site = encrypted_site(fresh_cluster(size=1), tmp_path)
     with monkeypatch.context() as patch:
         patch.setattr(workload_step, "compare_workloads", fail)
-        patch.setattr(workload_plan, "_raise_if_any", lambda *_: None)  # as if confirmed in a terminal
+        patch.setattr(consent, "find_workload_risks", lambda _: [])  # as if confirmed in a terminal
         assert "injected" in site.restore("--exact", "--yes").err
 
     elsewhere = site.cli("recover", "resume", "--state-dir", tmp_path / "other", "--force-unlock", "-o", "json")

@@ -118,6 +118,8 @@ class Writers:
         return self._newer_by_volume.get(volume, [])
 
     def _read(self, name: ObjectName, pod: StoredObject, *, is_newer: bool) -> Writer | None:
+        if not any(_lasting_sources(pod.body)):
+            return None
         controller = pod.controller
         if controller is not None and (controller.group, controller.kind) == ("", "Node"):  # A static pod's mirror.
             return None
