@@ -411,10 +411,16 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "workloads.edits.etcd_prefix": "empty unless several Kubernetes clusters share this etcd",
         "workloads.effects.is_prevented": "whether etcd-dr prevents the effect",
         "workloads.effects.code": EffectCode,
-        "clients": "the keys outside Kubernetes; null unless the restore affects any",
+        "clients": (
+            "the keys outside Kubernetes; null unless the recovery affects any. It has `ended_leases` if leases are not "
+            "restored, and `wait_seconds` if etcd stays down until leases have expired"
+        ),
         "clients.compared_with": "the newer state; empty if none was readable",
         "clients.is_examined": "false if not even the restore point could be read",
-        "clients.leased": "the keys with a lease, grouped by state and prefix",
+        "clients.leased": (
+            "the keys with a lease, grouped by state and prefix. A group of blocked keys has `blocked_seconds`, and "
+            "`may_be_data` if blocking needs consent"
+        ),
         "clients.leased.state": LeaseState,
         "clients.leased.follows_newer_state": "whether etcd-dr changes the restored data to match the newer state",
         "clients.leased.is_data": "whether the leases are longer than an hour, so that the keys are restored as data",

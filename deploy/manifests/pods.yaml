@@ -416,8 +416,8 @@ spec:
                 pattern: ^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$
                 type: string
               exact:
-                description: Restore the data without the changes that protect Kubernetes
-                  workloads.
+                description: Restore the data without the changes that protect workloads
+                  and locks.
                 type: boolean
               foreignSnapshot:
                 description: Allow a snapshot from a different etcd cluster.

@@ -136,7 +136,7 @@ spec:
                     the cluster has quorum, or if it can regain quorum but has lost some data.
                 exact:
                   type: boolean
-                  description: Restore the data without the changes that protect Kubernetes workloads.
+                  description: Restore the data without the changes that protect workloads and locks.
                 noBump:
                   type: boolean
                   description: Skip the revision bump. Watch clients will miss events.

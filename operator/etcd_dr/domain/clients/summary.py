@@ -74,7 +74,8 @@ def _title(group: KeyGroup, *, is_final: bool) -> str:
     state = _STATES.get(group.state, group.state)
     if group.blocked_seconds:
         cause = "May change hands unnoticed" if group.state == LeaseState.HELD else state
-        return f"{cause}, and is blocked for up to {format_duration(group.blocked_seconds)}"
+        loss = ", which DISCARDS A VALUE that may be data" if group.may_be_data else ""
+        return f"{cause}, and is blocked for up to {format_duration(group.blocked_seconds)}{loss}"
     if group.state == LeaseState.ACQUIRED:
         return f"{state}, and {'stays with its holder' if group.follows_newer_state else 'taken from its holder'}"
     if group.state == LeaseState.HELD:

@@ -57,7 +57,7 @@ class PlanSettings:
             "--exact",
             "Restore the data exactly, for example after a break-in. Volumes, finished Jobs, newer Nodes and locks are "
             "then not protected. See `etcd-dr docs workloads`.",
-            spec=SpecField("exact", "Restore the data without the changes that protect Kubernetes workloads."),
+            spec=SpecField("exact", "Restore the data without the changes that protect workloads and locks."),
         ),
     ] = False
     no_bump: Annotated[

@@ -22,6 +22,7 @@ from etcd_dr.domain.object_keys import ClusterKeys
         (b"/registry/events/shop/pulled", b"{}", 7, False),
         (b"/registry/masterleases/192.0.2.1", b"{}", 7, False),
         (b"/tenant/events/shop/pulled", b"k8s\0event", 7, False),
+        (b"/tenant/events/shop/pulled", b'{"kind":"Event","apiVersion":"v1"}', 7, False),
         (b"/tenant/events/shop/pulled", b"k8s:enc:aescbc:v1:key:", 7, False),
     ],
 )
@@ -79,13 +80,25 @@ def test_most_dangerous_keys_come_first_and_need_a_check():
         (LeaseDecision(b"/k", LeaseState.HELD), True, False),
         (LeaseDecision(b"/k", LeaseState.HELD), False, True),
         (LeaseDecision(b"/k", LeaseState.UNKNOWN), False, True),
+        (LeaseDecision(b"/k", LeaseState.UNKNOWN, blocked_seconds=30), False, False),
         (LeaseDecision(b"/k", LeaseState.CHANGED_HANDS, is_data=True), True, False),
     ],
 )
-def test_only_a_final_state_or_a_long_lease_rules_out_a_former_holder(decision, is_final, is_dangerous):
+def test_only_a_key_that_can_return_to_a_former_holder_is_dangerous(decision, is_final, is_dangerous):
     [section] = summary_sections(ClientImpact(is_final=is_final, leased=group_leased_keys([decision])))
 
     assert section.is_dangerous is is_dangerous
+
+
+def test_group_of_blocked_keys_states_the_longest_time():
+    decisions = [LeaseDecision(b"/k/%d" % seconds, LeaseState.UNKNOWN, blocked_seconds=seconds) for seconds in (30, 5)]
+    impact = ClientImpact(leased=group_leased_keys(decisions))
+
+    [section] = summary_sections(impact)
+    [task] = follow_up_tasks(impact)
+
+    assert section.lines[0].endswith("blocked for up to 30 s: 2 keys under /k/ (30, 5)")
+    assert "30 s" in task
 
 
 def test_nothing_is_said_if_no_key_is_affected():
