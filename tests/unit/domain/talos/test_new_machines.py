@@ -171,11 +171,12 @@ def test_node_object_is_kept_if_the_new_machine_has_its_name() -> None:
 def test_machines_are_checked_before_any_change_and_installed_before_the_survivor_is_wiped() -> None:
     plan = plan_for(assess_with(failed_node(1), blank("10.0.0.2"), blank("10.1.0.3", "cp3")), RecoveryMethod.REBUILD)
 
-    assert list(dict.fromkeys(step_kinds(plan)))[:8] == [
+    assert list(dict.fromkeys(step_kinds(plan)))[:9] == [
         "talos-preflight",
         "talos-check-config",
         "fetch-survivor",
         "talos-compare-configs",
+        "protect-workloads",
         "build-data",
         "talos-apply-config",
         "talos-copy-data",
