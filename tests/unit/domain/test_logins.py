@@ -70,6 +70,17 @@ def test_warns_if_the_restore_would_disable_authentication() -> None:
     assert "etcdctl auth enable" in difference.after
 
 
+@pytest.mark.parametrize(("has_auth_now", "codes"), [(True, ["login.off"]), (False, [])])
+def test_certificate_login_is_warned_only_if_authentication_was_enabled_later(has_auth_now, codes) -> None:
+    login = LoginIdentity(user="", has_certificate=True)
+
+    differences = compare_login(
+        taken_at=TAKEN_AT, is_auth_enabled=False, users=None, login=login, has_auth_now=has_auth_now
+    )
+
+    assert [difference.code for difference in differences] == codes
+
+
 def test_summary_limits_the_user_names_and_omits_password_hashes() -> None:
     """etcd may have thousands of users, and anyone with read access to the bucket can read a manifest."""
     users = [StoredUser(f"user-{number:04d}", b"$2a$10$" + b"x" * 53, 0) for number in range(3000)]

@@ -437,7 +437,12 @@ class LoginIdentity:
 
 
 def compare_login(
-    *, taken_at: datetime, is_auth_enabled: bool, users: KnownUsers | None, login: LoginIdentity
+    *,
+    taken_at: datetime,
+    is_auth_enabled: bool,
+    users: KnownUsers | None,
+    login: LoginIdentity,
+    has_auth_now: bool = False,
 ) -> Iterator[EnvironmentDifference]:
     """Yield differences between the configured credentials and a snapshot's authentication settings.
 
@@ -445,11 +450,11 @@ def compare_login(
     """
     snapshot_time = format_timestamp(taken_at)
     if not is_auth_enabled:
-        if login.user:
+        if login.user or has_auth_now:
+            evidence = f"the configuration specifies user {login.user}" if login.user else "it was enabled later"
             yield EnvironmentDifference(
                 code="login.off",
-                summary=f"etcd authentication is disabled in the snapshot taken at {snapshot_time}, but the "
-                f"configuration specifies user {login.user}",
+                summary=f"etcd authentication is disabled in the snapshot taken at {snapshot_time}, but {evidence}",
                 after=hint(
                     "Restoring this snapshot leaves authentication disabled, so any client can read and write. If "
                     "the cluster used authentication before the recovery, enable authentication again:",

@@ -286,6 +286,8 @@ class RestoreEnvironment:
     """The etcd credentials in use. If None, they are derived from `target`."""
     compares_password: bool = False
     """Whether the caller compares the password with the data. A recorded mismatch may concern another password."""
+    has_auth_now: bool = False
+    """Whether the cluster's newest snapshot has authentication enabled."""
     unsealer: Unsealer | None = None
 
 
@@ -301,6 +303,7 @@ def _compare_authentication(snapshot: Snapshot, environment: RestoreEnvironment)
         yield from compare_login(
             taken_at=snapshot.taken_at,
             is_auth_enabled=snapshot.manifest.database.auth_enabled,
+            has_auth_now=environment.has_auth_now,
             users=users,
             login=environment.login or LoginIdentity(user=etcd.username or "", has_certificate=etcd.cert is not None),
         )

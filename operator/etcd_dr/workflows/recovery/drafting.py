@@ -153,6 +153,7 @@ def _with_environment_differences(
         control_plane=_old_nodes(session.control_plane, result.assessment),
         restores_database=restores,
         compares_password=True,
+        has_auth_now=bool(snapshots) and snapshots[-1].manifest.database.auth_enabled,
         replaced_files={step.node: tuple(step.files) for step in plan.steps if isinstance(step, ReplaceFiles)},
         planned_files=planned_files,
     )
