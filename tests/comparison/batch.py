@@ -10,13 +10,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from comparison import events, histories
-from comparison.api import ApiUnavailable, Object
+from comparison.api import ApiUnavailable, Object, name_of, namespace_of
 from comparison.availability import count_missing_pods, find_misreports, true_states
 from comparison.histories import TARGET, Play, Restore, Save
 from comparison.outcome import Outcome, find_regressions, measure
 from comparison.simulation import Simulation
+from comparison.stops import Stop, find_stops, find_unannounced_harm, find_unfounded_stops
 from comparison.storage import create_storage_classes
-from comparison.tenant import Steps, Tenant
+from comparison.tenant import WORKLOADS, Steps, Tenant
 
 _log = logging.getLogger(__name__)
 _PATIENCE_SECONDS = 75
@@ -30,6 +31,8 @@ class _Snapshot:
 
 
 class Batch:
+    """`stops` has the reasons for which the last default restore would have stopped `--yes`."""
+
     def __init__(self, seeds: Sequence[int], simulation: Simulation) -> None:
         timelines = {histories.timeline_of(seed) for seed in seeds}
         assert len(timelines) == 1, "the seeds of a batch must have the same timeline"
@@ -38,6 +41,7 @@ class Batch:
         self._tenants = [Tenant(seed, simulation) for seed in seeds]
         self._snapshots: dict[str, _Snapshot] = {}
         self._old_disks: set[str] = set()
+        self.stops: list[Stop] = []
 
     def find_faults(self) -> list[str]:
         """The exact restore runs first, so that the default restore can be given time to become as good."""
@@ -47,19 +51,25 @@ class Batch:
         self._old_disks = set(simulation.world.disks)
         simulation.control_plane.save_state()
         saved_world = copy.deepcopy(simulation.world)
+        workloads = (workload for resource in WORKLOADS for workload in simulation.view.list(resource))
+        apps = {f"{namespace_of(workload)}/{name_of(workload)}" for workload in workloads}
 
         result = self._restore(TARGET, is_exact=True, finishes_work=True)
         faults = [f"after --exact, {misreport}" for misreport in self._check_status(result)]
         exact = self._measure()
+        exact_world = simulation.world
 
         _log.info("returning to the state before the restore")
         simulation.control_plane.return_to_saved_state()
-        simulation.world = saved_world
+        simulation.world = copy.deepcopy(saved_world)
         simulation.wait_for_controllers()
         result = self._restore(TARGET, is_exact=False, finishes_work=True)
         effects = result["report"]["workloads"]["effects"]
         simulation.happens(lambda: not find_regressions(self._measure(), exact, effects), seconds=_PATIENCE_SECONDS)
         faults += find_regressions(self._measure(), exact, effects)
+        self.stops = find_stops(effects)
+        faults += find_unannounced_harm(self.stops, saved_world, simulation.world, existing_apps=apps)
+        faults += find_unfounded_stops(self.stops, saved_world, exact_world)
         return faults + self._check_status(result)
 
     def _play_histories(self) -> None:
@@ -95,7 +105,7 @@ class Batch:
     def _restore(self, snapshot: str, *, is_exact: bool, finishes_work: bool) -> Object:
         """Restore, let Kubernetes settle, and return the output of the command."""
         simulation = self._simulation
-        flags = ["--exact", "--ignore-check", "workloads.data"] if is_exact else []
+        flags = ["--ignore-check", "workloads.data", *(["--exact"] if is_exact else [])]
         arguments = ["restore", self._snapshots[snapshot].snapshot_id, "--allow-data-loss", "--yes", *flags]
         _log.info("running %s", arguments)
         command = simulation.control_plane.run(*arguments)

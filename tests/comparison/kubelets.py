@@ -71,7 +71,11 @@ def _start_container(pod: Object, view: View, world: World) -> None:
     machine = world.machines[node_of(pod)]
     machine.started_containers += 1
     address = ip_network(machine.pod_range)[machine.started_containers % 250 + 1]
-    world.containers[uid_of(pod)] = Container(pod, str(address), disks, started_at=timestamp())
+    container = Container(pod, str(address), disks, started_at=timestamp())
+    world.containers[uid_of(pod)] = container
+    for disk in disks:
+        world.disk_users[disk] = container.app
+        world.disk_images.setdefault(disk, []).append(container.image)
 
 
 def _run_containers(world: World) -> None:

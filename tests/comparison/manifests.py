@@ -7,6 +7,7 @@ from datetime import datetime
 
 from comparison.api import Object, name_of, uid_of
 from comparison.storage import ON_FIRST_USE, SIZE
+from comparison.world import FIRST_IMAGE
 
 
 def pod_template(labels: Object, selector: Object, preferred_nodes: Sequence[str] = (), **spec: object) -> Object:
@@ -15,7 +16,7 @@ def pod_template(labels: Object, selector: Object, preferred_nodes: Sequence[str
         term = {"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}
         preferences.append({"weight": 100 - 4 * rank, "preference": term})
     placement = {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferences}}
-    spec = {"nodeSelector": selector, "affinity": placement, **with_image("example.invalid/app:1"), **spec}
+    spec = {"nodeSelector": selector, "affinity": placement, **with_image(FIRST_IMAGE), **spec}
     return {"metadata": {"labels": labels}, "spec": spec}
 
 

@@ -120,12 +120,17 @@ def _find_listable_paths(api: Api) -> Iterator[str]:
                 yield path
 
 
+def _app_of(pod: Object) -> str:
+    return f"{namespace_of(pod)}/{label_of(pod, 'app')}"
+
+
 def _find_waits(view: View) -> dict[str, list[Wait]]:
     waits = defaultdict(list)
     for pod in view.list("pods"):
-        app = f"{namespace_of(pod)}/{label_of(pod, 'app')}"
+        app = _app_of(pod)
         if is_terminating(pod):
-            waits[app].append(Wait("pod.overlaps", namespace_of(pod), name_of(pod), node_of(pod)))
+            siblings = (other for other in view.list("pods", namespace_of(pod)) if _app_of(other) == app)
+            waits[app] += [Wait("pod.overlaps", namespace_of(pod), name_of(other), node_of(pod)) for other in siblings]
         claims = filter(None, find_claims(pod, view))
         classes = {claim["spec"]["storageClassName"] for claim in claims if claim["status"]["phase"] == "Pending"}
         volumes = (volume for volume in view.list("persistentvolumes") if volume["spec"]["storageClassName"] in classes)

@@ -98,6 +98,7 @@ class Tenant:
             yield
         pod_range = self._find_free_range()
         labels = {"pool": self.name, "durable": str(name in self._node_names[:_DURABLE_NODES])}
+        labels["kubernetes.io/os"] = "linux"
         metadata = {"name": name, "labels": labels, **manifests.owned_by(owner)}
         spec = {"podCIDR": pod_range, "podCIDRs": [pod_range]}
         node = self.api.create("nodes", {"metadata": metadata, "spec": spec, "status": ready_node_status()})

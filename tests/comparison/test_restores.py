@@ -38,6 +38,9 @@ def test_default_restore_is_at_least_as_good_as_an_exact_one(
     print(*map(describe, seeds), f"The logs are in {tmp_path}", sep="\n")
 
     with ControlPlane(tmp_path, programs=kube_programs, etcd=kube_etcd) as plane, Simulation(plane) as simulation:
-        faults = Batch(seeds, simulation).find_faults()
+        batch = Batch(seeds, simulation)
+        faults = batch.find_faults()
 
+    stopped = {stop.namespace for stop in batch.stops}
+    print(f"--yes stops in {len(stopped)} of {len(seeds)} histories", *batch.stops, sep="\n")
     assert not faults, "\n".join(faults)

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from comparison.api import Object, label_of, namespace_of
 
+FIRST_IMAGE = "example.invalid/app:1"
 BROKEN_IMAGE = "example.invalid/app:broken"
 QUORUM_APP = "quorum"
 QUORUM_SIZE = 3
@@ -40,6 +41,10 @@ class Container:
         return f"{namespace_of(self.pod)}/{label_of(self.pod, 'app')}"
 
     @property
+    def image(self) -> str:
+        return self.pod["spec"]["containers"][0]["image"]
+
+    @property
     def work(self) -> str:
         """The name of the work that the container does once, or an empty string for a server."""
         name = label_of(self.pod, "work")
@@ -54,6 +59,8 @@ class World:
         containers: The containers by the UID of their pod.
         disks: The existing disks, and whether each has data that must outlive its pod.
         shared_disks: The disks that have had two writers at once.
+        disk_users: The application that has written to each disk.
+        disk_images: The images that have started on each disk, in that order.
         successes: How often each piece of work has succeeded.
         formed_quorums: The applications whose members have met, and now need a majority.
         held_deletions: The objects whose finalizer is not removed yet, as `namespace/name`.
@@ -64,6 +71,8 @@ class World:
     containers: dict[str, Container] = field(default_factory=dict)
     disks: dict[str, bool] = field(default_factory=dict)
     shared_disks: set[str] = field(default_factory=set)
+    disk_users: dict[str, str] = field(default_factory=dict)
+    disk_images: dict[str, list[str]] = field(default_factory=dict)
     successes: Counter[str] = field(default_factory=Counter)
     formed_quorums: set[str] = field(default_factory=set)
     held_deletions: set[str] = field(default_factory=set)
@@ -76,7 +85,7 @@ class World:
         return [container for container in self.containers.values() if container.is_working and container.app == app]
 
     def is_ready(self, container: Container) -> bool:
-        if not container.is_working or container.pod["spec"]["containers"][0]["image"] == BROKEN_IMAGE:
+        if not container.is_working or container.image == BROKEN_IMAGE:
             return False
         return container.app not in self.formed_quorums or len(self.working(container.app)) > QUORUM_SIZE // 2
 

@@ -974,6 +974,17 @@ def test_older_image_on_a_volume_of_a_newer_one_needs_consent(restore, restored,
     assert f"{newer} to {restored}" in summary_lines(restore.impact)[1]
 
 
+def test_image_that_an_earlier_restore_has_brought_back_is_not_newer(restore):
+    def state(image, generation, **fields):
+        owner = workload("StatefulSet", image, volumes=[CLAIM_VOLUME])
+        owner["metadata"]["generation"] = generation
+        return [*WORKERS, owner, writer("db-0", uid=image, spec={"containers": [mounting(image)]}, **fields)]
+
+    effects = restore(state("db:b", 2), state("db:a", 1, creationTimestamp="2026-08-20T04:31:00Z"), diverged_before=NOW)
+
+    assert effects == ["pod.overlaps db-0 prevented"]
+
+
 def test_image_of_a_sidecar_without_the_volume_is_only_named(restore):
     old, new = (running(mounting(), {"name": "proxy", "image": f"proxy:{tag}"}, uid=tag) for tag in "12")
 

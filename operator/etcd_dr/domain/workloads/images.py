@@ -65,7 +65,7 @@ def _changed_sources(
 
 def _find_downgrades(old: Writer, writers: Writers, states: ClusterStates) -> Iterator[_Reversion]:
     for volume, old_images in old.volumes.items():
-        for new in (new for new in writers.newer_on(volume) if states.has_changed(new.name)):
+        for new in (new for new in writers.newer_on(volume) if _has_later_template(new, states)):
             is_successor = new.name == old.name or _origin(new) == _origin(old)
             started = [name for name in new.volumes[volume] if has_started(new.pod, name)]
             started_images = {new.volumes[volume][name] for name in started}
@@ -73,6 +73,11 @@ def _find_downgrades(old: Writer, writers: Writers, states: ClusterStates) -> It
                 # Another application, such as a backup job, has its own images.
                 if newer in started_images and (is_successor or _parse(newer)[0] == _parse(restored)[0]):
                     yield newer, restored
+
+
+def _has_later_template(new: Writer, states: ClusterStates) -> bool:
+    """In a cluster that was restored to an earlier point, even a new pod can have an image from before the restore point."""
+    return not states.has_diverged or states.has_changed(new.summary.workload or new.name)
 
 
 def _origin(writer: Writer) -> object:

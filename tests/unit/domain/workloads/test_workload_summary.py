@@ -21,7 +21,7 @@ def test_screen_is_short_and_the_report_is_complete():
     lines = summary_lines(EVERYTHING)
 
     assert len(lines) == 14
-    assert lines[0].endswith("and 197 more")
+    assert lines[0].splitlines()[0].endswith("and 197 more")
     assert lines[-1].endswith("kind4 (4), others (6)")
     assert not any(code in line for code in EffectCode for line in lines)
     assert markdown_section(EVERYTHING).count("secrets/name-") == 200 * len(EffectCode)
