@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 
 from builders.workloads import SYSTEM_NAMESPACES, entry
+from etcd_dr.cli.recovery import commands
 from etcd_dr.domain.operator.recovery_requests import plan_fields
 from etcd_dr.domain.recovery.execution.journal import parse_plan_file
 from etcd_dr.domain.recovery.planning import workload_plan
@@ -16,6 +17,7 @@ from etcd_dr.domain.recovery.steps import FetchSnapshot, PlaceData, StopEtcd, Ta
 from etcd_dr.errors import NodeError
 from etcd_dr.workflows.recovery.steps import newer_states
 from etcd_dr.workflows.recovery.steps.handlers import step_handlers
+from etcd_dr.workflows.recovery.unattended import plan_unattended
 from fakes.polling import eventually
 from real.doc_blocks import code_blocks
 from real.key_holders import MANUAL, HolderSite
@@ -88,6 +90,12 @@ def after_step(monkeypatch, step_type, action):
     monkeypatch.setitem(handlers, step_type, replace(handler, execute=run))
 
 
+def add_kubernetes(site):
+    with site.cluster.gateway() as gateway:
+        for namespace in SYSTEM_NAMESPACES:
+            gateway.put_with_retries(*entry(namespace))
+
+
 def fail(*_):
     raise NodeError("injected")
 
@@ -154,9 +162,7 @@ def test_exact_restore_returns_the_key_and_warns(site):
 
 
 def test_keys_of_kubernetes_add_no_lines(site):
-    with site.cluster.gateway() as gateway:
-        for namespace in SYSTEM_NAMESPACES:
-            gateway.put_with_retries(*entry(namespace))
+    add_kubernetes(site)
     lease = site.hold("/registry/events/shop/pulled", "event")
     site.hold("/registry/masterleases/192.0.2.1", "endpoints")
     site.snapshot = site.save()
@@ -166,6 +172,41 @@ def test_keys_of_kubernetes_add_no_lines(site):
     dry_run = site.cli("restore", "--dry-run", "-o", "json").document
 
     assert dry_run["clients"] is None
+
+
+def test_lease_that_a_stopped_api_server_has_left_adds_no_lines(site):
+    add_kubernetes(site)
+    site.grant(15)
+    site.save()
+    site.wipe("m1")
+
+    assert site.cli("restore", "--dry-run", "-o", "json").document["clients"] is None
+
+
+def test_idle_session_next_to_kubernetes_ends_after_a_disk_loss(site):
+    add_kubernetes(site)
+    site.hold("/registry/events/shop/pulled", "event", site.grant(3660))
+    session = site.grant(600)
+    site.snapshot = site.save()
+    site.hold(LEADER, "pg1", session)
+    site.wipe("m1")
+
+    site.roll_back()
+
+    assert session not in site.etcdctl("lease", "list")
+
+
+@pytest.mark.parametrize("flags", [(), ("--no-bump",)], ids=["bump", "no-bump"])
+def test_fencing_token_of_a_former_holder_does_not_match_a_blocked_key(site, flags):
+    site.hold(LEADER, "pg1")
+    fencing_token = site.get(LEADER)["create_revision"]
+    site.snapshot = site.save()
+    site.wipe("m1")
+
+    site.roll_back("--ignore-check", "clients.leases", *flags)
+
+    assert site.value(LEADER) == BLOCKED
+    assert site.get(LEADER)["create_revision"] != fencing_token
 
 
 def test_holder_of_a_lock_keeps_it(site, contend):
@@ -352,6 +393,41 @@ def test_rebuild_blocks_a_lock_whose_handover_the_member_has_missed(fresh_cluste
     assert [group["names"] for group in plan["clients"]["leased"]] == [["leader"]]
     assert result["report"]["verification"]["is_as_predicted"] is True
     assert site.value(LEADER) == BLOCKED
+
+
+@pytest.fixture
+def shared_survivor(fresh_cluster, tmp_path, stock_tools):
+    """One of three members is left. Its data has Kubernetes, and a key that may be a lock."""
+    site = HolderSite(fresh_cluster(size=3), tmp_path, stock_tools)
+    add_kubernetes(site)
+    site.save()
+    site.hold(LEADER, "pg1")
+    eventually(lambda: site.has_key("m1", LEADER))
+    site.wipe("m2", "m3")
+    return site
+
+
+def test_rebuild_of_a_shared_cluster_stops_for_consent_and_continues_as_advised(shared_survivor):
+    site = shared_survivor
+
+    stopped = site.cli("recover", "run", "--plan", site.plan(), "--yes")
+    resumed = site.cli("recover", "resume", "--yes")
+    assert site.cli("recover", "abort", "--yes").status == 0
+    site.recover("--ignore-check", "clients.leases")
+
+    for result in (stopped, resumed):
+        assert "start again with --ignore-check clients.leases" in " ".join(result.err.split())
+    assert site.value(LEADER) == BLOCKED
+
+
+def test_plan_that_the_operator_offers_for_a_shared_cluster_names_the_discarded_value(shared_survivor, monkeypatch):
+    monkeypatch.setattr(
+        commands, "plan_for_later", lambda session, overview, *_, **__: plan_unattended(session, overview)
+    )
+
+    plan = parse_plan_file(shared_survivor.plan().read_bytes(), subject="plan")
+
+    assert [group.names for group in plan.clients.possible_data] == [("leader",)]
 
 
 def test_rebuild_that_loses_nothing_keeps_the_holder(fresh_cluster, tmp_path, stock_tools):

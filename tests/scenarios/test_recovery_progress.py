@@ -59,6 +59,16 @@ def test_recovery_on_new_machines_has_few_short_phases(lost_count: int) -> None:
     assert_few_short_phases(planning.assess().plan)
 
 
+def test_explained_pause_between_steps_is_not_described_as_other_work(planning: PlanningHarness) -> None:
+    planning.save_snapshot()
+    planning.wipe(*ALL_MEMBERS)
+    printer = RecoveryProgressPrinter(Screen(io.StringIO()), planning.assess().plan)
+
+    printer.note_wait("etcd stays down for another 25 s")
+
+    assert printer.describe_wait() == ""
+
+
 @pytest.mark.parametrize(
     ("error", "seconds", "causes"),
     [

@@ -65,6 +65,7 @@ class RecoveryProgressPrinter:
         self._wait_reasons: set[tuple[int, str]] = set()
         self._repetition_reasons: set[str] = set()
         self._is_started = False
+        self._is_pause_explained = False
         self._is_aborting = False
         self._lock = Lock()
         self.notices = WaitNotices(screen, self.describe_wait)
@@ -72,12 +73,15 @@ class RecoveryProgressPrinter:
     def note_wait(self, reason: str) -> None:
         """Print the reason for an unusual wait. Each reason appears once in a phase."""
         with self._lock:
+            self._is_pause_explained = not self._running
             if (self._current_phase, reason) not in self._wait_reasons:
                 self._wait_reasons.add((self._current_phase, reason))
                 draw(self._screen, hint_block(reason, label="still waiting: "))
 
     def describe_wait(self) -> str:
         running = self._running.copy().values()
+        if self._is_pause_explained:
+            return ""
         if not running:
             activity = "writing to the store, or" if self._is_started else "acquiring the lock, and"
             return f"{activity} inspecting the cluster again"
@@ -119,6 +123,9 @@ class RecoveryProgressPrinter:
 
     def _track_running_steps(self, entry: JournalEntry) -> None:
         self._is_started = True
+        if self._is_pause_explained:
+            self._is_pause_explained = False
+            self.notices.reset()
         if entry.kind in (EntryKind.INTENT, EntryKind.UNDO_INTENT):
             self._running[entry.step] = self._plan.step(entry.step)
             self._is_aborting = entry.kind is EntryKind.UNDO_INTENT

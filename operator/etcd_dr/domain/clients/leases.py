@@ -30,6 +30,8 @@ MAX_WAIT_SECONDS = 60
 """The default TTL of a session in etcd's Go client. A recovery never waits longer for a lease to expire."""
 BLOCKED_VALUE = b"blocked-by-etcd-dr"
 """Not empty, because some clients, such as Patroni, take a lock with an empty value for a free one."""
+_API_SERVER_TTL_SECONDS = 15
+"""An API server takes a new lease for each renewal of its address (pkg/controlplane, DefaultEndpointReconcilerTTL)."""
 _BLOCKING_LEASES = 0x7E7CD00000000000
 """The ID of a blocking lease is this number plus its TTL, so that a repeated decision has the same result."""
 
@@ -69,6 +71,7 @@ class LeasedKeys:
         ttl_seconds: The granted TTL of every lease, with or without keys.
         kubernetes_leases: The leases that Kubernetes uses.
         age_seconds: The time since the cluster was in this state, or 0 if it is unknown.
+        has_kubernetes: Whether the state contains a Kubernetes cluster, even if that uses no lease at the moment.
     """
 
     revision: int
@@ -76,6 +79,7 @@ class LeasedKeys:
     ttl_seconds: Mapping[int, int]
     kubernetes_leases: Collection[int] = ()
     age_seconds: float = 0.0
+    has_kubernetes: bool = False
 
     @property
     def holders_digest(self) -> str:
@@ -86,13 +90,17 @@ class LeasedKeys:
     @property
     def lock_leases(self) -> dict[int, int]:
         """The TTL of each lease with which a client may hold or take a lock."""
-        if self.kubernetes_leases and not self.keys:  # An API server leaves leases without keys.
-            return {}
+        ignored_ttls = set() if self.keys else self._kubernetes_ttls()
         return {
             lease: seconds
             for lease, seconds in self.ttl_seconds.items()
-            if seconds <= MAX_LOCK_TTL_SECONDS and lease not in self.kubernetes_leases
+            if seconds <= MAX_LOCK_TTL_SECONDS and seconds not in ignored_ttls and lease not in self.kubernetes_leases
         }
+
+    def _kubernetes_ttls(self) -> set[int]:
+        """An API server leaves leases without keys. Only the TTL distinguishes them from a client's idle session."""
+        ttls = {self.ttl_seconds[lease] for lease in self.kubernetes_leases}
+        return ttls | {_API_SERVER_TTL_SECONDS} if ttls or self.has_kubernetes else set()
 
     def ttl_of(self, key: bytes) -> int:
         """Return 0 if the key has no lease in this state."""
@@ -247,6 +255,7 @@ def lease_edits(decisions: Sequence[LeaseDecision], restored: LeasedKeys, newer:
     wanted = dict(restored.keys)
     ttl_seconds = dict(newer.leased.ttl_seconds) if newer else {}
     placeholders = {}
+    last_revision = max(restored.revision, newer.leased.revision if newer else 0)
     for decision in decisions:
         key = decision.key
         if decision.follows_newer_state or decision.blocked_seconds:
@@ -254,7 +263,8 @@ def lease_edits(decisions: Sequence[LeaseDecision], restored: LeasedKeys, newer:
         if decision.follows_newer_state and key in newer_keys:
             wanted[key] = newer_keys[key]
         if decision.blocked_seconds:
-            placeholder = _placeholder(restored.keys.get(key) or newer_keys[key], seconds=decision.blocked_seconds)
+            version = restored.keys.get(key) or newer_keys[key]
+            placeholder = _placeholder(version, seconds=decision.blocked_seconds, last_revision=last_revision)
             placeholders[placeholder.key] = placeholder
             ttl_seconds[placeholder.lease] = decision.blocked_seconds
     # The placeholders of an earlier recovery can stay.
@@ -266,11 +276,16 @@ def lease_edits(decisions: Sequence[LeaseDecision], restored: LeasedKeys, newer:
     return LeaseEdits(list(_records(restored, wanted)), added | ended)
 
 
-def _placeholder(version: KeyVersion, *, seconds: int) -> KeyVersion:
-    """In a queue, the placeholder has its own name, because a client takes a key with its name for its own."""
+def _placeholder(version: KeyVersion, *, seconds: int, last_revision: int) -> KeyVersion:
+    """Return a key that no holder takes for its own.
+
+    In a queue, the placeholder comes first, and has its own name. Any other key is deleted and created again, because
+    its create revision is a holder's fencing token.
+    """
     lease = _BLOCKING_LEASES + seconds
-    key = folder_of(version.key) + b"%x" % lease if is_lock_key(version) else version.key
-    return KeyVersion(key, 0, BLOCKED_VALUE, lease=lease)
+    if is_lock_key(version):
+        return KeyVersion(folder_of(version.key) + b"%x" % lease, 0, BLOCKED_VALUE, lease=lease)
+    return KeyVersion(version.key, 0, BLOCKED_VALUE, create_revision=last_revision + 2, lease=lease)
 
 
 def _is_same(restored: LeasedKeys, placeholder: KeyVersion) -> bool:

@@ -18,6 +18,7 @@ from etcd_dr.workflows.recovery.checks.password import find_password_risks
 from etcd_dr.workflows.recovery.dialog import PlanningDialog, RestoreRequest
 from etcd_dr.workflows.recovery.method_selection import Selection
 from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
+from etcd_dr.workflows.recovery.planning.workload_preview import preview_skipped_rebuild
 from etcd_dr.workflows.recovery.session import RecoverySession
 
 
@@ -43,6 +44,7 @@ def plan_unattended(session: RecoverySession, overview: RecoveryOverview, choice
     with ExitStack() as cleanup:
         plan, _ = make_checked_plan(selection, RestoreRequest(choice=choice, yes=True), checks, _NoDialog(), cleanup)
         assert plan is not None  # noqa: S101 - a failure has been raised
+        plan = preview_skipped_rebuild(plan, overview.assessment, session.ports())
         position = RecoveryPosition(plan, JournalProgress.of(()))
         raise_unless_ignored(find_password_risks(position, session.for_plan(plan).ports), position)
     for warning in checks.warnings:

@@ -52,9 +52,17 @@ def edit(restored, newer=None):
 def test_key_is_blocked_and_every_lease_ends_without_a_newer_state():
     edits = edit(state(RESTORED_REVISION, held("/leader", A), alive=[B]))
 
-    [record] = edits.records
-    assert record == KeyVersion(b"/leader", 11, BLOCKED_VALUE, create_revision=5, version=2, lease=record.lease)
-    assert edits.ttl_seconds == {record.lease: 30, A: 0, B: 0}
+    lease = edits.records[-1].lease
+    assert edits.records == [deletion("/leader", 11), held("/leader", lease, created=12, value=BLOCKED_VALUE)]
+    assert edits.ttl_seconds == {lease: 30, A: 0, B: 0}
+
+
+def test_placeholder_has_the_fencing_token_of_no_known_holder():
+    newer = NewerLeases(state(12, held("/leader", B, created=12)), is_final=False)
+
+    edits = edit(state(RESTORED_REVISION, held("/leader", A)), newer)
+
+    assert edits.records[-1].create_revision > 12
 
 
 def test_queue_gets_one_placeholder_that_has_no_clients_name():
@@ -189,6 +197,18 @@ def test_leases_of_kubernetes_cause_neither_a_wait_nor_an_edit():
     assert (wait_seconds(alone, None), edit(alone)) == (0, LeaseEdits([], {}))
     assert wait_seconds(shared, None) == 10
     assert A not in edit(shared).ttl_seconds
+
+
+def test_lease_that_a_stopped_api_server_has_left_causes_neither_a_wait_nor_an_edit():
+    restored = LeasedKeys(RESTORED_REVISION, {}, {A: 15}, has_kubernetes=True)
+
+    assert (wait_seconds(restored, None), edit(restored)) == (0, LeaseEdits([], {}))
+
+
+def test_idle_session_next_to_kubernetes_ends():
+    restored = LeasedKeys(RESTORED_REVISION, {}, {A: 52, B: 52, C: 10}, kubernetes_leases={A})
+
+    assert (wait_seconds(restored, None), edit(restored).ttl_seconds) == (10, {C: 0})
 
 
 @pytest.mark.parametrize("ttl", ["old_ttl", "new_ttl"])

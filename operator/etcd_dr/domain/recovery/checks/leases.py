@@ -32,13 +32,19 @@ def find_lease_risks(position: RecoveryPosition) -> list[Risk]:
         return []
     count = format_count(sum(group.count for group in groups), "key")
     duration = format_duration(max(group.blocked_seconds for group in groups))
+    alternatives = "If no client of this cluster uses locks or elections, keep the values with --exact."
+    if position.progress.started_at is not None:
+        alternatives = (
+            "If no client of this cluster uses locks or elections, abort the recovery, and start again with --exact. "
+            f"To block the keys without a terminal, abort it, and start again with --ignore-check {LEASES_CHECK}."
+        )
     risk = Risk(
         code=LEASES_CHECK,
         summary=f"the recovery would discard the value of {count} with a lease of up to {duration}",
         details=hint(
             f"etcd-dr cannot determine whether these keys are locks or data that expires: {format_groups(groups)}.",
             "If they are locks, they must be blocked, because they may have changed hands.",
-            "If no client of this cluster uses locks or elections, keep the values with --exact.",
+            alternatives,
             MANUAL,
         ),
         question="Block these keys, and discard their values?",

@@ -134,7 +134,10 @@ class Gate:
             execution.position, execution.recorder.entries, now=execution.context.clock.now()
         )
         if seconds:
-            execution.ports.on_wait(f"the leases of the old cluster expire in {format_duration(seconds)}")
+            execution.ports.on_wait(
+                f"etcd stays down for another {format_duration(seconds)}, until the leases of the old cluster have "
+                "expired. Otherwise, a lock could get a second holder"
+            )
             execution.ports.pause(seconds)
 
     def _is_needed(self) -> bool:

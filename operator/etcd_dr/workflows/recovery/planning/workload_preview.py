@@ -35,7 +35,9 @@ def preview_workloads(
     if step is None:
         return plan
     if plan.method is RecoveryMethod.REBUILD:
-        return _preview_rebuild(step, plan, assessment, ports)
+        # Few Kubernetes clusters share their etcd, so their data is not downloaded twice. The gate asks if necessary.
+        is_kubernetes = assessment.platform.planning.stores_kubernetes(assessment)
+        return plan if is_kubernetes else _preview_rebuild(step, plan, assessment, ports)
     try:
         with _open_execution(plan, ports, keeps_files=is_fetched) as execution:
             if not is_fetched:
@@ -53,10 +55,14 @@ def preview_workloads(
     return with_comparison(plan, comparison.impact, comparison.clients.impact, discarded, advice=advice)
 
 
+def preview_skipped_rebuild(plan: Plan, assessment: Assessment, ports: RecoveryPorts) -> Plan:
+    """Examine the data that `preview_workloads` skips, for a plan whose approval is the only chance to consent."""
+    step = plan.protection_step
+    is_skipped = plan.method is RecoveryMethod.REBUILD and assessment.platform.planning.stores_kubernetes(assessment)
+    return _preview_rebuild(step, plan, assessment, ports) if step is not None and is_skipped else plan
+
+
 def _preview_rebuild(step: ProtectWorkloads, plan: Plan, assessment: Assessment, ports: RecoveryPorts) -> Plan:
-    """Few Kubernetes clusters share their etcd, so their data is not downloaded twice. The step still examines it."""
-    if assessment.platform.planning.stores_kubernetes(assessment):
-        return plan
     try:
         with _open_execution(plan, ports, keeps_files=False) as execution:
             reserved_bytes = reserved_workspace_bytes(ports.workspaces, assessment)

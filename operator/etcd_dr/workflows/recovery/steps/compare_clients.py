@@ -46,7 +46,10 @@ class IndexedState:
         versions = {key: version for key in self.leased.keys if (version := records[key]).lease in self.ttl_seconds}
         keys = {key: versions.pop(key) for key in outside_kubernetes(list(versions), clusters)}
         kubernetes_leases = self.leased.kubernetes_leases | {version.lease for version in versions.values()}
-        return LeasedKeys(self.versions.revision, keys, self.ttl_seconds, kubernetes_leases, self.age_seconds)
+        has_kubernetes = any(key.endswith(b"/namespaces/kube-system") for key in self.index.find_named(b"kube-system"))
+        return LeasedKeys(
+            self.versions.revision, keys, self.ttl_seconds, kubernetes_leases, self.age_seconds, has_kubernetes
+        )
 
     def changes(self) -> Iterator[KeyVersion]:
         for change in self.versions.changes():
@@ -54,15 +57,19 @@ class IndexedState:
             yield change
 
 
+def _read_ttl_seconds(path: Path) -> dict[int, int]:
+    return {
+        to_int64(int.from_bytes(name)): parse_protobuf(lease).integers.get(_TTL_FIELD, 0)
+        for name, lease in boltdb.iter_records(path, b"lease")
+    }
+
+
 @contextmanager
 def open_state(
     path: Path, *, select: Select | None = None, stop: Callable[[], object], age_seconds: float = 0.0
 ) -> Iterator[IndexedState]:
     """Index a database. Raises SnapshotDamaged or FileUnreadable."""
-    ttl_seconds = {
-        to_int64(int.from_bytes(name)): parse_protobuf(lease).integers.get(_TTL_FIELD, 0)
-        for name, lease in boltdb.iter_records(path, b"lease")
-    }
+    ttl_seconds = _read_ttl_seconds(path)
     leased = LeaseSelector(ttl_seconds)
 
     def select_any(key: bytes, record: memoryview) -> bool:
@@ -118,6 +125,8 @@ def decide_clients(restored: LeasedKeys, newer: NewerLeases | None, *, is_exact:
 
 def examine_survivor(path: Path, *, is_exact: bool, stop: Callable[[], object]) -> ClientComparison:
     """Return the result for the data of a member that may have missed writes. Raises SnapshotDamaged or FileUnreadable."""
+    if not _read_ttl_seconds(path):
+        return ClientComparison()
     with open_state(path, stop=stop) as state:
         return decide_clients(state.leased_keys(), None, is_exact=is_exact)
 
