@@ -14,6 +14,7 @@ from builders.terminal import screen_text
 from real.kubeadm.machines import Machine, Network
 
 _PROMPTS = {
+    "data": r"Accept the risk to this data\?",
     "addresses": r"Connect to these nodes over SSH\? \(",
     "lost": r"Is the data of .+ permanently lost",
     "scheduling": r"Block pod scheduling for .+ now\? \(",
@@ -38,7 +39,7 @@ class Transcript:
 def answer_prompts(command: list[str], *, method: str = "") -> Transcript:
     """Run a command in a terminal, and agree to what it requires. `method` is typed if a method must be chosen."""
     answers = {"addresses": "yes", "planned addresses": "yes", "lost": "l", "method": method, "condition": "yes"}
-    answers |= {"removed nodes": "no", "scheduling": "yes"}
+    answers |= {"removed nodes": "no", "scheduling": "yes", "data": "yes"}
     prompts = []
     output = ""
     environment = {**os.environ, "COLUMNS": "200", "TERM": "xterm"}
