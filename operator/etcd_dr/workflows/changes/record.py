@@ -219,6 +219,11 @@ class ChangeRecorder:
                 # The overlapping revision may never arrive if it was compacted, but no later revision was missed.
                 self._is_overlapping = False
 
+    @property
+    def has_unknown_leases(self) -> bool:
+        with self._lock:
+            return bool(self._unknown_leases)
+
     def next_lease(self) -> int | None:
         with self._lock:
             return self._unknown_leases.pop() if self._unknown_leases else None
@@ -402,6 +407,9 @@ class FeedReader:
             try:
                 for changes in feed:
                     self.recorder.add_changes(changes)
+                    # If etcd fails before the TTL is recorded, a restore has to block the lock for an hour.
+                    if self.recorder.has_unknown_leases:
+                        self.wake.set()
                     if self.recorder.next_batch is not None:
                         self.wake.set()
                         # The disk cannot keep up. The remaining changes can be read from the member later.

@@ -194,6 +194,22 @@ def test_queries_a_lease_once_and_stores_it_with_its_changes(watch: Watch) -> No
     assert [parse_payload(batch.payload, 3).leases for batch in watch.drain_batches()] == [{7: 600}]
 
 
+def test_queries_a_new_lease_without_waiting_for_the_next_poll(watch: Watch, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(record, "_POLL_SECONDS", 3600)
+    watch.feeds.cluster.leases[7] = 20
+    watch.feeds.cluster.commit((KEY, b"1"), lease=7)
+    stored: list[RecordedBatch] = []
+    one_poll = iter([True, False])
+    reader = FeedReader(
+        watch.recorder, watch.clock, SECOND, on_batch=stored.append, should_continue=one_poll.__next__, wake=Event()
+    )
+
+    with watch.open_feed() as feed:
+        reader.read(feed)
+
+    assert [parse_payload(batch.payload, 3).leases for batch in stored] == [{7: 20}]
+
+
 def test_cancels_the_watch_if_a_slow_disk_fills_the_buffer(watch: Watch, monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing is lost, because the member still has the later changes."""
     monkeypatch.setattr(record, "MAX_BATCH_BYTES", 1000)
