@@ -385,8 +385,7 @@ def test_rebuild_blocks_a_lock_whose_handover_the_member_has_missed(fresh_cluste
     hand_over(site, "pg2")
     site.wipe("m2", "m3")
     if is_running:
-        site.cluster.member("m1").start()
-        site.cluster.member("m1").wait_until_serving()
+        site.cluster.member("m1").start()  # A member that starts without quorum does not serve requests.
 
     plan, result = site.recover("--ignore-check", "clients.leases")
 
@@ -428,6 +427,17 @@ def test_plan_that_the_operator_offers_for_a_shared_cluster_names_the_discarded_
     plan = parse_plan_file(shared_survivor.plan().read_bytes(), subject="plan")
 
     assert [group.names for group in plan.clients.possible_data] == [("leader",)]
+
+
+def test_plan_does_not_copy_a_stopped_member_again_if_it_has_no_lease(fresh_cluster, tmp_path, stock_tools):
+    site = HolderSite(fresh_cluster(size=3), tmp_path, stock_tools)
+    site.etcdctl("put", "/config", "x")
+    site.stop("m1")
+    site.wipe("m2", "m3")
+
+    result = site.cli("recover", "plan")
+
+    assert (result.status, result.err.count("copying")) == (0, 1), result.err
 
 
 def test_rebuild_that_loses_nothing_keeps_the_holder(fresh_cluster, tmp_path, stock_tools):

@@ -12,7 +12,7 @@ from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.workload_plan import partial_restore_hint, with_comparison
-from etcd_dr.domain.recovery.steps import FetchSnapshot, ProtectWorkloads
+from etcd_dr.domain.recovery.steps import FetchSnapshot, FetchSurvivor, ProtectWorkloads
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import Cancelled, EtcdDrError
 from etcd_dr.workflows.journal.store import JournalRecorder
@@ -63,6 +63,10 @@ def preview_skipped_rebuild(plan: Plan, assessment: Assessment, ports: RecoveryP
 
 
 def _preview_rebuild(step: ProtectWorkloads, plan: Plan, assessment: Assessment, ports: RecoveryPorts) -> Plan:
+    fetch = next(fetch for fetch in plan.steps if isinstance(fetch, FetchSurvivor))
+    replay = assessment.member(fetch.member).replay
+    if replay is not None and replay.status is not None and not replay.status.lease_count:
+        return plan  # The assessment has read the files of the stopped member.
     try:
         with _open_execution(plan, ports, keeps_files=False) as execution:
             reserved_bytes = reserved_workspace_bytes(ports.workspaces, assessment)
