@@ -985,6 +985,16 @@ def test_image_that_an_earlier_restore_has_brought_back_is_not_newer(restore):
     assert effects == ["pod.overlaps db-0 prevented"]
 
 
+@pytest.mark.parametrize(("has_replica_set", "code"), [(False, "image.reverted"), (True, "workload.downgraded")])
+def test_image_of_a_deployment_cannot_have_run_without_its_replica_set(restore, has_replica_set, code):
+    old_set = make("ReplicaSet", "db-1a", spec={"replicas": 1, "template": {"spec": pod_spec()}})
+    scaled_down = old_set | {"spec": old_set["spec"] | {"replicas": 0}}
+    upgraded = workload("Deployment", "app:2", volumes=[CLAIM_VOLUME])
+    newer_sets = [scaled_down, *[revision("ReplicaSet", "app:2")] * has_replica_set]
+
+    assert restore([RECREATE, old_set, writer("old", owner=old_set)], [upgraded, *newer_sets]) == [f"{code} db"]
+
+
 def test_image_of_a_sidecar_without_the_volume_is_only_named(restore):
     old, new = (running(mounting(), {"name": "proxy", "image": f"proxy:{tag}"}, uid=tag) for tag in "12")
 

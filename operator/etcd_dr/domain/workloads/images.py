@@ -95,8 +95,7 @@ class _WorkloadHistory:
         for writer in writers.newer.values():
             self._newer_pods[writer.summary.workload].append(writer.pod)
         for name in (*states.changed_names("replicasets"), *states.changed_names("controllerrevisions")):
-            if not states.existed(name):
-                self._revisions[f"{name.namespace}/{name.name.rpartition('-')[0]}"].append(name)
+            self._revisions[f"{name.namespace}/{name.name.rpartition('-')[0]}"].append(name)
 
     def unseen_images(self, name: ObjectName, before: StoredObject, after: StoredObject) -> Iterator[Images]:
         has_departed = name in self._departed
@@ -105,11 +104,18 @@ class _WorkloadHistory:
             return
         latest = images_of(template_of(after))
         newer_pods = self._newer_pods[name]
-        if not newer_pods or (not has_departed and any(map(has_started, newer_pods))):
+        revisions = {
+            revision_name: images_of(_revision_template(revision))
+            for revision_name in self._revisions[f"{name.namespace}/{name.name}"]
+            if (revision := self._states.after(revision_name)) is not None
+        }
+        if newer_pods:
+            may_have_run = not has_departed and any(map(has_started, newer_pods))
+        else:  # With `Recreate`, the next ReplicaSet is created only after all old pods are gone.
+            may_have_run = not revisions or latest in revisions.values()
+        if may_have_run:
             yield latest
-        for revision in map(self._states.after, self._revisions[f"{name.namespace}/{name.name}"]):
-            if revision is not None and (images := images_of(_revision_template(revision))) != latest:
-                yield images
+        yield from (images for key, images in revisions.items() if images != latest and not self._states.existed(key))
 
 
 def _revision_template(revision: StoredObject) -> ObjectBody:
