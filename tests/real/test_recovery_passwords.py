@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from etcd_dr.domain.recovery.steps import PlaceData
+from etcd_dr.errors import NodeError
+from etcd_dr.workflows.recovery.steps.handlers import step_handlers
 from real.etcd_command_line import long_timeout_environment
 from real.local_nodes import LocalNodes
 from real.peers.etcd_tools import StockTools
@@ -144,6 +149,33 @@ def test_rollback_across_a_rotation_keeps_the_current_password(make_nodes: MakeN
     assert result.status == 0, result.err
     assert "root keeps the password that the running cluster accepts" in output
     assert "Check the password" not in output
+    assert nodes.accepts("rotated")
+
+
+@pytest.mark.suite("integration")
+def test_kept_password_is_set_again_from_an_encrypted_journal(
+    make_nodes: MakeNodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The cluster that proved the password is stopped when another machine resumes the recovery."""
+    nodes = make_nodes(1)
+    key = nodes.directory / "key"
+    nodes.document["encryption"] = {"recipients": [nodes.cli("config", "keygen", "--to", key).out.strip()]}
+    nodes.write()
+    snapshot_id = nodes.save_snapshot()
+    nodes.rotate_password("rotated")
+
+    def fail(*_: object) -> None:
+        raise NodeError("connection lost")
+
+    handlers = step_handlers("local")
+    with monkeypatch.context() as patch:
+        patch.setitem(handlers, PlaceData, replace(handlers[PlaceData], execute=fail))
+        assert "connection lost" in nodes.cli("restore", snapshot_id, "--roll-back", "--yes", "--identity", key).err
+    shutil.rmtree(nodes.directory / "state")
+
+    result = nodes.cli("recover", "resume", "--yes", "--identity", key)
+
+    assert result.status == 0, result.err
     assert nodes.accepts("rotated")
 
 
