@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 
 from etcd_dr.domain.objects.body import ObjectBody, ObjectField
-from etcd_dr.domain.objects.stored import StoredObject
+from etcd_dr.domain.objects.stored import STATUS, StoredObject
 from etcd_dr.domain.workloads.expected import WORKLOAD_RESOURCES, PodCounts
 from etcd_dr.domain.workloads.impact import EffectCode
 from etcd_dr.domain.workloads.pods import TEMPLATE, PodChanges, has_started, images_of, template_of
@@ -100,7 +100,8 @@ class _WorkloadHistory:
     def unseen_images(self, name: ObjectName, before: StoredObject, after: StoredObject) -> Iterator[Images]:
         has_departed = name in self._departed
         is_stopped = name.resource != "daemonsets" and before.body.numbers(*REPLICAS) == (0,)
-        if is_stopped or (PodCounts.of(before).ready and not has_departed):  # No restored pod starts.
+        had_pods = PodCounts.of(before).ready or before.body.number(STATUS, ObjectField(2, "replicas"))
+        if is_stopped or (had_pods and not has_departed):  # No restored pod starts.
             return
         latest = images_of(template_of(after))
         newer_pods = self._newer_pods[name]
