@@ -949,6 +949,86 @@ def test_next_pod_is_kept_off_a_lost_node(restore):
     ]
 
 
+@pytest.mark.parametrize("stranded", [0, 2])
+def test_pod_keeps_running_if_its_set_also_has_a_pod_on_a_lost_node(restore, stranded):
+    """The restored pod on the lost Node never becomes ready, so an ordered set might not create the next pod."""
+    lost = node("w3", "10.1.3.0/24")
+    before = [member(n, node="w3" if n == stranded else "w1") for n in range(3)]
+    after = [member(n, "new" if n in (1, stranded) else "old") for n in range(3)]
+
+    restore([*WORKERS, lost, stateful_set(), *before], [*WORKERS, stateful_set(), *after])
+
+    assert outcome_of(restore, member(1)) == "rolls"
+
+
+def test_pod_that_keeps_running_gets_the_labels_that_its_restored_set_selects(restore):
+    constant = [*WORKERS, stateful_set(template={"metadata": {"labels": {"app": "db"}}, "spec": pod_spec()})]
+    newer = [member(n, "new") for n in range(3)]
+    newer[1]["metadata"]["labels"] |= {"app": "renamed", "role": "primary"}
+
+    restore([*constant, *map(member, range(3))], [*constant, *newer])
+
+    assert restore.edited(member(1))["metadata"]["labels"] == {"app": "db", "role": "primary"}
+
+
+def test_applications_that_have_always_shared_a_volume_wait_only_for_their_own_pods(restore):
+    constant = [*WORKERS, STATEFUL_SET, RECREATE]
+    before, after = ([writer("db-0", uid=age), writer(age, owner=REPLICA_SET)] for age in ("old", "new"))
+
+    effects = restore([*constant, *before], [*constant, *after])
+
+    assert effects == ["pod.overlaps db-0 prevented", "pod.overlaps old prevented"]
+
+
+def blocked_by(restore, document):
+    """Return the labels of the pods that are not scheduled until this pod has stopped."""
+    edited = restore.edited(document)
+    assert edited["metadata"].items() >= STOPPING.items()
+    [term] = edited["spec"]["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+    return {part["key"]: part.get("values", part["operator"]) for part in term["labelSelector"]["matchExpressions"]}
+
+
+def writing_template(image="app:1"):
+    return {"metadata": {"labels": {"app": "db"}}, "spec": pod_spec(image, volumes=[CLAIM_VOLUME])}
+
+
+def writing_cron_job(image="app:1", **spec):
+    return cron_job(jobTemplate={"spec": {"template": writing_template(image)}}, **spec)
+
+
+def test_next_pod_of_a_deployment_waits_if_the_restored_pod_was_terminating(restore):
+    constant = [*WORKERS, workload("Deployment", template=writing_template(), strategy={"type": "Recreate"})]
+    old, new = writer("old", owner=REPLICA_SET, **DELETING), writer("new", owner=REPLICA_SET)
+
+    assert restore([*constant, old], [*constant, new]) == ["pod.overlaps old prevented"]
+    assert [*restore.writes] == [key_of(new)]
+    assert blocked_by(restore, new) == {"app": ["db"]}
+
+
+def test_cron_job_starts_no_run_next_to_the_run_that_the_restore_forgets(restore):
+    constant = [*WORKERS, writing_cron_job()]
+    run = writer("run", owner=make("Job", TODAYS_JOB))
+
+    assert restore(constant, [*constant, run]) == ["pod.overlaps billing prevented"]
+    assert blocked_by(restore, run) == {"app": ["db"], "job-name": "Exists"}
+
+
+@pytest.mark.parametrize(
+    ("spec", "phase", "effects"),
+    [
+        ({"concurrencyPolicy": "Forbid"}, "Running", ["pod.overlaps billing"]),
+        ({"concurrencyPolicy": "Forbid"}, "Succeeded", []),
+        ({"concurrencyPolicy": "Forbid", "suspend": True}, "Running", []),
+        ({"concurrencyPolicy": "Allow"}, "Running", []),
+    ],
+)
+def test_exact_restore_needs_consent_to_runs_that_must_not_overlap(restore, spec, phase, effects):
+    constant = [*WORKERS, writing_cron_job(**spec)]
+    run = writer("run", owner=make("Job", TODAYS_JOB), phase=phase)
+
+    assert restore(constant, [*constant, run], is_exact=True) == effects
+
+
 # Images
 
 
@@ -963,7 +1043,11 @@ def running(*containers, uid, owner=DATABASE):
         ("db:16.9", "db:16.10", "workload.downgraded"),
         ("db:9f3a", "db:1c2e", "workload.downgraded"),
         ("db:17", "db:16", "image.reverted"),
+        ("db:7.0", "db:7", "workload.downgraded"),
+        ("db:stable@sha256:9f3a", "db:stable@sha256:1c2e", "workload.downgraded"),
         ("docker.io/db:16", "mirror:5000/db:16", "image.reverted"),
+        ("docker.io/db:stable", "mirror:5000/db:stable", "image.reverted"),
+        ("db", "db:latest", "image.reverted"),
     ],
 )
 def test_older_image_on_a_volume_of_a_newer_one_needs_consent(restore, restored, newer, code):
@@ -993,6 +1077,68 @@ def test_image_of_a_deployment_cannot_have_run_without_its_replica_set(restore, 
     newer_sets = [scaled_down, *[revision("ReplicaSet", "app:2")] * has_replica_set]
 
     assert restore([RECREATE, old_set, writer("old", owner=old_set)], [upgraded, *newer_sets]) == [f"{code} db"]
+
+
+def test_downgrade_is_found_if_only_one_container_was_renamed(restore):
+    helper = mounting("shell:1", "permissions")
+    old = running(mounting("db:16", "shop-db"), helper, uid="old")
+    new = running(mounting("db:17", "db"), helper, uid="new")
+
+    assert "workload.downgraded db-0" in restore([*WORKERS, old], [*WORKERS, new])
+
+
+@pytest.mark.parametrize(
+    ("spec", "is_exact", "is_downgraded"),
+    [
+        ({}, False, False),
+        (ON_DELETE, False, False),
+        ({}, True, True),
+        ({"updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 1}}}, False, True),
+    ],
+)
+def test_old_pod_is_no_downgrade_if_the_restored_template_replaces_it(restore, spec, is_exact, is_downgraded):
+    constant = [*WORKERS, stateful_set(template={"spec": pod_spec("app:2")}, **spec)]
+    old, new = member(0, revision="older"), member(0, "new", spec={"containers": [mounting("app:2")]})
+
+    effects = restore([*constant, old], [*constant, new], is_exact=is_exact)
+
+    assert ("workload.downgraded db" in effects) == is_downgraded
+
+
+@pytest.mark.parametrize(
+    ("strategy", "code"), [("Recreate", "workload.downgraded"), ("RollingUpdate", "image.reverted")]
+)
+def test_shared_volume_is_downgraded_only_if_rollouts_keep_the_versions_apart(restore, strategy, code):
+    def state(image, *names):
+        deployment = workload("Deployment", image, volumes=[CLAIM_VOLUME], replicas=2, strategy={"type": strategy})
+        pods = [writer(name, owner=REPLICA_SET, spec={"containers": [mounting(image)]}) for name in names]
+        return [*WORKERS, deployment, *pods]
+
+    assert restore(state("app:1", "a", "b"), state("app:2", "c", "d")) == [f"{code} db"]
+
+
+@pytest.mark.parametrize(
+    ("status", "image_of_job", "code"),
+    [
+        pytest.param(None, None, "image.reverted", id="has not run"),
+        pytest.param(SUCCESS, "app:1", "image.reverted", id="has run before the change"),
+        pytest.param(SUCCESS, "app:2", "workload.downgraded", id="has run"),
+        pytest.param(SUCCESS, None, "workload.downgraded", id="keeps no Jobs"),
+    ],
+)
+def test_cron_job_is_downgraded_if_its_newer_image_may_have_run(restore, status, image_of_job, code):
+    jobs = [make("Job", TODAYS_JOB, spec={"template": writing_template(image_of_job)})] if image_of_job else []
+
+    effects = restore([writing_cron_job()], [writing_cron_job("app:2", status=status), *jobs])
+
+    assert [effect for effect in effects if not effect.startswith("work.")] == [f"{code} billing"]
+
+
+def test_image_of_a_replica_set_without_a_deployment_is_named(restore):
+    old = pod("old", owner=REPLICA_SET)
+    new = pod("new", owner=make("ReplicaSet", "db-2b"), spec={"containers": [{"name": "app", "image": "app:2"}]})
+
+    assert restore([*WORKERS, old], [*WORKERS, new]) == ["image.reverted old"]
 
 
 def test_image_of_a_sidecar_without_the_volume_is_only_named(restore):

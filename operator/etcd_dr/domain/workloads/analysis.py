@@ -199,8 +199,9 @@ def _check_writers(
 ) -> list[Effect | Edit]:
     edited = {result.subject: result.result for result in earlier if isinstance(result, Edit) and not is_exact}
     writers = Writers(running)
-    overlaps = OverlapRule(running, writers, lost, edited).check(is_exact=is_exact)
-    return [*overlaps, *check_images(states, pods, writers, ended=edited)]
+    rule = OverlapRule(running, writers, lost, edited)
+    overlaps = list(rule.check(is_exact=is_exact))
+    return [*overlaps, *check_images(states, pods, writers, ended={*edited, *rule.upgraded})]
 
 
 def _applies(effect: Effect, edited: Collection[ObjectName], *, is_exact: bool) -> bool:

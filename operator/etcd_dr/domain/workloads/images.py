@@ -6,20 +6,31 @@ import json
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
+from typing import NamedTuple
 
 from etcd_dr.domain.objects.body import ObjectBody, ObjectField
-from etcd_dr.domain.objects.stored import STATUS, StoredObject
+from etcd_dr.domain.objects.stored import SPEC, STATUS, StoredObject
 from etcd_dr.domain.workloads.expected import WORKLOAD_RESOURCES, PodCounts
 from etcd_dr.domain.workloads.impact import EffectCode
-from etcd_dr.domain.workloads.pods import TEMPLATE, PodChanges, has_started, images_of, template_of
+from etcd_dr.domain.workloads.jobs import CRON_JOB_SUSPEND, LAST_SCHEDULE, cron_job_of
+from etcd_dr.domain.workloads.pods import TEMPLATE, PodChanges, PodSummary, has_started, images_of, template_of
 from etcd_dr.domain.workloads.states import ClusterStates, Effect, ObjectName
 from etcd_dr.domain.workloads.volumes import REPLICAS
 from etcd_dr.domain.workloads.writers import Images, Writer, Writers, writing_containers
 
-_REFERENCE = re.compile(r"(?:.*/)?(?P<name>[^:@]*)(?::(?P<tag>[^@]*))?(?:@.*)?", re.DOTALL)
+_REFERENCE = re.compile(r"(?:.*/)?(?P<name>[^:@]*)(?::(?P<tag>[^@]*))?(?:@(?P<digest>.*))?", re.DOTALL)
 _VERSION = re.compile(r"v?(?P<numbers>[0-9]{1,9}(?:\.[0-9]{1,9})*)(?P<variant>-.*)?")
 _Reversion = tuple[str, str]
 """The newer image of a container, and the restored image."""
+_TEMPLATE_RESOURCES = (*WORKLOAD_RESOURCES, "cronjobs")
+
+
+class _Reference(NamedTuple):
+    """An image without its registry and path."""
+
+    name: str
+    tag: str
+    digest: str
 
 
 def check_images(
@@ -34,7 +45,7 @@ def check_images(
     for name, before, after in _changed_sources(states, pods):
         old_images, new_images = (images_of(s.body if s.kind == "Pod" else template_of(s)) for s in (before, after))
         reversions = set(_compare(old_images, new_images))
-        if reversions and name.resource in WORKLOAD_RESOURCES and (containers := writing_containers(before)):
+        if reversions and name.resource in _TEMPLATE_RESOURCES and (containers := writing_containers(before)):
             for images in history.unseen_images(name, before, after):
                 downgrades[name].update(filter(_is_downgrade, _compare(old_images, images, only=containers)))
         if others := reversions - downgrades[name]:
@@ -52,12 +63,16 @@ def _changed_sources(
     states: ClusterStates, pods: PodChanges
 ) -> Iterator[tuple[ObjectName, StoredObject, StoredObject]]:
     """Yield both versions of each workload, and each replaced pod without a workload together with its successor."""
-    for resource in (*WORKLOAD_RESOURCES, "cronjobs"):
+    for resource in _TEMPLATE_RESOURCES:
         yield from ((name, before, after) for name, before, after in states.changes(resource) if before and after)
-    successors = {pod.controller.uid: name for name, pod in pods.arrived.items() if pod.controller.uid}
+    successors = {_origin(pod): name for name, pod in pods.arrived.items()}
     for name, pod in pods.departed.items():
-        successor = name if name in pods.arrived else successors.get(pod.controller.uid)
-        if successor is None or pod.workload is not None or pod.controller.kind == "Node":
+        successor = name if name in pods.arrived else successors.get(_origin(pod))
+        # A ReplicaSet can also belong to a custom resource, such as an Argo Rollout.
+        has_workload = pod.workload is not None and (
+            pod.controller.kind != "ReplicaSet" or states.existed(pod.workload)
+        )
+        if successor is None or has_workload or pod.controller.kind == "Node":
             continue
         if (before := states.before(name)) and (after := states.after(successor)):
             yield name, before, after
@@ -66,12 +81,12 @@ def _changed_sources(
 def _find_downgrades(old: Writer, writers: Writers, states: ClusterStates) -> Iterator[_Reversion]:
     for volume, old_images in old.volumes.items():
         for new in (new for new in writers.newer_on(volume) if _has_later_template(new, states)):
-            is_successor = new.name == old.name or _origin(new) == _origin(old)
+            is_successor = new.name == old.name or _origin(new.summary) == _origin(old.summary)
             started = [name for name in new.volumes[volume] if has_started(new.pod, name)]
             started_images = {new.volumes[volume][name] for name in started}
             for newer, restored in filter(_is_downgrade, _compare(old_images, new.volumes[volume])):
                 # Another application, such as a backup job, has its own images.
-                if newer in started_images and (is_successor or _parse(newer)[0] == _parse(restored)[0]):
+                if newer in started_images and (is_successor or _parse(newer).name == _parse(restored).name):
                     yield newer, restored
 
 
@@ -80,8 +95,8 @@ def _has_later_template(new: Writer, states: ClusterStates) -> bool:
     return not states.has_diverged or states.has_changed(new.summary.workload or new.name)
 
 
-def _origin(writer: Writer) -> object:
-    return writer.summary.workload or writer.summary.controller.uid or writer.name
+def _origin(pod: PodSummary) -> object:
+    return pod.workload or pod.controller.uid or pod.name
 
 
 class _WorkloadHistory:
@@ -89,15 +104,21 @@ class _WorkloadHistory:
 
     def __init__(self, states: ClusterStates, pods: PodChanges, writers: Writers) -> None:
         self._departed = {pod.workload for pod in pods.departed.values()}
-        self._newer_pods: dict[ObjectName | None, list[StoredObject]] = defaultdict(list)
+        self._newer_pods: dict[object, list[StoredObject]] = defaultdict(list)
         self._revisions: dict[str, list[ObjectName]] = defaultdict(list)
         self._states = states
         for writer in writers.newer.values():
-            self._newer_pods[writer.summary.workload].append(writer.pod)
+            self._newer_pods[_origin(writer.summary)].append(writer.pod)
         for name in (*states.changed_names("replicasets"), *states.changed_names("controllerrevisions")):
             self._revisions[f"{name.namespace}/{name.name.rpartition('-')[0]}"].append(name)
+        self._jobs: dict[ObjectName, list[ObjectName]] = defaultdict(list)
+        for name in (name for name in states.changed_names("jobs") if not states.existed(name)):
+            self._jobs[cron_job_of(name)].append(name)
 
     def unseen_images(self, name: ObjectName, before: StoredObject, after: StoredObject) -> Iterator[Images]:
+        if name.resource == "cronjobs":
+            yield from self._images_of_runs(name, before, after)
+            return
         has_departed = name in self._departed
         is_stopped = name.resource != "daemonsets" and before.body.numbers(*REPLICAS) == (0,)
         had_pods = PodCounts.of(before).ready or before.body.number(STATUS, ObjectField(2, "replicas"))
@@ -118,6 +139,17 @@ class _WorkloadHistory:
             yield latest
         yield from (images for key, images in revisions.items() if images != latest and not self._states.existed(key))
 
+    def _images_of_runs(self, name: ObjectName, before: StoredObject, after: StoredObject) -> Iterator[Images]:
+        if before.body.is_true(SPEC, CRON_JOB_SUSPEND):
+            return
+        jobs = [job for job in map(self._states.after, self._jobs[name]) if job is not None]
+        if not jobs and before.body.timestamp(*LAST_SCHEDULE) != after.body.timestamp(*LAST_SCHEDULE):
+            yield images_of(template_of(after))
+        for job in jobs:
+            pods = self._newer_pods[job.uid]
+            if not pods or any(map(has_started, pods)):
+                yield images_of(template_of(job))
+
 
 def _revision_template(revision: StoredObject) -> ObjectBody:
     """A ControllerRevision has its template in a JSON patch."""
@@ -129,26 +161,34 @@ def _revision_template(revision: StoredObject) -> ObjectBody:
 
 
 def _compare(old: Images, new: Images, *, only: Collection[str] | None = None) -> Iterator[_Reversion]:
-    if old.keys().isdisjoint(new):  # The containers were renamed.
-        new = dict(zip(old, new.values(), strict=False))
+    """A container that was renamed is recognized by its image's name, or by its position if all were renamed."""
+    added = {_parse(image).name: image for name, image in new.items() if name not in old}
+    by_position = dict(zip(old, new.values(), strict=False)) if old.keys().isdisjoint(new) else {}
     for name, image in old.items():
-        if new.get(name, image) != image and (only is None or name in only):
-            yield new[name], image
+        newer = new.get(name) or added.get(_parse(image).name) or by_position.get(name, image)
+        if newer != image and (only is None or name in only):
+            yield newer, image
 
 
 def _is_downgrade(reversion: _Reversion) -> bool:
     """Assume that the later image is the newer version, unless the tags show that it is not."""
-    (newer_name, newer_tag), (restored_name, restored_tag) = map(_parse, reversion)
-    newer, restored = _VERSION.fullmatch(newer_tag), _VERSION.fullmatch(restored_tag)
-    if newer_name != restored_name or newer is None or restored is None or newer["variant"] != restored["variant"]:
+    newer, restored = map(_parse, reversion)
+    if newer == restored:
+        return False
+    later, earlier = _VERSION.fullmatch(newer.tag), _VERSION.fullmatch(restored.tag)
+    if newer.name != restored.name or later is None or earlier is None or later["variant"] != earlier["variant"]:
         return True
-    return [*map(int, newer["numbers"].split("."))] > [*map(int, restored["numbers"].split("."))]
+    later_numbers, earlier_numbers = ([*map(int, version["numbers"].split("."))] for version in (later, earlier))
+    # A shorter tag follows the latest release, so 7 can be higher than 7.0.
+    is_floating = later_numbers != earlier_numbers and later_numbers == earlier_numbers[: len(later_numbers)]
+    return is_floating or later_numbers > earlier_numbers
 
 
-def _parse(image: str) -> tuple[str, str]:
-    """Return an image's name without its registry, and its tag."""
+def _parse(image: str) -> _Reference:
     match = _REFERENCE.fullmatch(image)
-    return (match["name"], match["tag"] or "") if match else (image, "")
+    if match is None:
+        return _Reference(image, "", "")
+    return _Reference(match["name"], match["tag"] or "latest", match["digest"] or "")
 
 
 def _describe(reversions: Iterable[_Reversion]) -> str:

@@ -30,8 +30,13 @@ _TIME_ZONE = (SPEC, ObjectField(8, "timeZone"))
 _CONDITIONS = (STATUS, ObjectField(1, "conditions"))
 _ACTIVE_JOBS = (STATUS, ObjectField(1, "active"), ObjectField(3, "name"))
 _SUCCEEDED = (STATUS, ObjectField(5, "succeeded"))
-_LAST_SCHEDULE = (STATUS, ObjectField(4, "lastScheduleTime"))
+LAST_SCHEDULE = (STATUS, ObjectField(4, "lastScheduleTime"))
 _LAST_SUCCESS = (STATUS, ObjectField(5, "lastSuccessfulTime"))
+
+
+def cron_job_of(job: ObjectName) -> ObjectName:
+    """Return the CronJob that would give a Job this name. It need not exist."""
+    return ObjectName("cronjobs", job.namespace, job.name.rpartition("-")[0])
 
 
 def check_jobs(states: ClusterStates, pods: PodChanges, results: RunResults) -> RuleResults:
@@ -105,7 +110,7 @@ def _cron_job_with_success(job: StoredObject, states: ClusterStates) -> ObjectNa
     before = states.before(name)
     if before is None or (after := _same_object(before, states.after(name))) is None:
         return None
-    is_only_run = before.body.texts(*_ACTIVE_JOBS) == (job.name,) and not _later_time(before, after, _LAST_SCHEDULE)
+    is_only_run = before.body.texts(*_ACTIVE_JOBS) == (job.name,) and not _later_time(before, after, LAST_SCHEDULE)
     return name if is_only_run and _later_time(before, after, _LAST_SUCCESS) else None
 
 
@@ -121,7 +126,7 @@ def check_cron_jobs(states: ClusterStates, results: RunResults) -> RuleResults:
         if cron_job is None:
             continue
         newer = _same_object(cron_job, states.after(name))
-        if newer is not None and (ran_at := _later_time(cron_job, newer, _LAST_SCHEDULE)):
+        if newer is not None and (ran_at := _later_time(cron_job, newer, LAST_SCHEDULE)):
             run = f"run of {format_timestamp(ran_at)}"
             job_name = ObjectName("jobs", name.namespace, f"{name.name}-{int(ran_at.timestamp()) // 60}")
             job = states.after(job_name)
@@ -129,7 +134,7 @@ def check_cron_jobs(states: ClusterStates, results: RunResults) -> RuleResults:
                 yield Effect(EffectCode.WORK_MAY_REPEAT, name, f"the {run} {reason}")
                 continue
             body = cron_job.body if cron_job.body.has(STATUS) else cron_job.body.with_empty(STATUS)
-            for path in (_LAST_SCHEDULE, _LAST_SUCCESS):
+            for path in (LAST_SCHEDULE, _LAST_SUCCESS):
                 if at := _later_time(cron_job, newer, path):
                     body = body.with_timestamp(*path, at=at)
             cron_job = cron_job.with_body(body)
@@ -168,7 +173,7 @@ def _describe_due_run(cron_job: StoredObject, *, now: datetime) -> str:
     due_at = _last_due_time(schedule, body.text(*_TIME_ZONE), now)
     if due_at is None:
         return f"cannot evaluate the schedule {schedule}"
-    since = body.timestamp(*_LAST_SCHEDULE) or cron_job.created_at
+    since = body.timestamp(*LAST_SCHEDULE) or cron_job.created_at
     deadlines = body.numbers(SPEC, ObjectField(2, "startingDeadlineSeconds"))
     if (since is not None and due_at <= since) or any((now - due_at).total_seconds() > limit for limit in deadlines):
         return ""

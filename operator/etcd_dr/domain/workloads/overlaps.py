@@ -7,13 +7,14 @@ static pods). The edits therefore keep the newer pod in the restored data, so th
   with an anti-affinity to it. The scheduler counts a pod until its kubelet has stopped it.
 - If they have the same name, the newer one takes that name. It is marked for deletion if its controller is sure to create
   the next pod. Otherwise, it runs until a rolling update replaces it, or stays if it is like the restored pod.
+- If a controller has yet to create the pod, the newer one is marked for deletion, and has the anti-affinity itself.
 """
 
 from __future__ import annotations
 
 import json
-from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
@@ -31,24 +32,37 @@ from etcd_dr.domain.objects.stored import (
 )
 from etcd_dr.domain.protobuf import encode_field
 from etcd_dr.domain.workloads.impact import EffectCode
+from etcd_dr.domain.workloads.jobs import CRON_JOB_SUSPEND, cron_job_of
 from etcd_dr.domain.workloads.nodes import LostNodes, closed_to_new_pods
-from etcd_dr.domain.workloads.pods import CONTAINER_LISTS, NODE_NAME, VOLUMES, has_finished, has_started, is_ready
+from etcd_dr.domain.workloads.pods import (
+    CONTAINER_LISTS,
+    NODE_NAME,
+    VOLUMES,
+    has_finished,
+    has_started,
+    is_ready,
+    template_of,
+)
 from etcd_dr.domain.workloads.states import ClusterStates, Edit, Effect, ObjectName, RuleResults
-from etcd_dr.domain.workloads.volumes import FIRST_ORDINAL
-from etcd_dr.domain.workloads.writers import MOUNTS, Writer, Writers
+from etcd_dr.domain.workloads.volumes import FIRST_ORDINAL, REPLICAS
+from etcd_dr.domain.workloads.writers import MOUNTS, STRATEGY, Writer, Writers
 
 _STOPPING_LABEL = "etcd-dr.io/stops-first"
 _REVISION_LABEL = "controller-revision-hash"
+_JOB_LABEL = "job-name"
 _ALL_NODES = "kubernetes.io/os"
 """A topology key that every kubelet sets, with the same value on all Nodes that can run a pod."""
 _GRACE_SECONDS = (SPEC, ObjectField(4, "terminationGracePeriodSeconds"))
 _DELETION_GRACE_SECONDS = (METADATA, ObjectField(10, "deletionGracePeriodSeconds"))
 _POLICY = (SPEC, ObjectField(6, "podManagementPolicy"))
+_CONCURRENCY_POLICY = (SPEC, ObjectField(3, "concurrencyPolicy"))
 _UPDATE_STRATEGY = (SPEC, ObjectField(7, "updateStrategy"))
 _UPDATE_REVISION = (STATUS, ObjectField(7, "updateRevision"))
 _TYPE = ObjectField(1, "type")
 _AFFINITY = (SPEC, ObjectField(18, "affinity"))
 _REQUIRED = ObjectField(1, "requiredDuringSchedulingIgnoredDuringExecution")
+_Selector = Mapping[str, str | None]
+"""The labels that a pod must have. None stands for any value."""
 
 
 class _Handover(NamedTuple):
@@ -60,7 +74,12 @@ class _Handover(NamedTuple):
 
 
 class OverlapRule:
-    """`edited` has the results of the other rules' edits."""
+    """`edited` has the results of the other rules' edits.
+
+    Attributes:
+        upgraded: After `check`, the restored pods that never start, because their StatefulSet already had the template
+            of the newer pod.
+    """
 
     def __init__(
         self,
@@ -73,33 +92,64 @@ class OverlapRule:
         self._writers = writers
         self._lost = lost
         self._edited = edited
-        self._replaced: dict[str, list[ObjectName]] = defaultdict(list)
+        self.upgraded: set[ObjectName] = set()
         self._changed_settings: dict[str, list[str]] = defaultdict(list)
-        for old in filter(self._starts_again, writers.restored.values()):
-            self._replaced[old.summary.controller.uid].append(old.name)
+        interrupted = (
+            old for old in writers.restored.values() if self._starts_again(old) or self._is_stranded(old.name)
+        )
+        self._interruptions = Counter(old.summary.controller.uid for old in interrupted)
         for name in (*states.changed_names("configmaps"), *states.changed_names("secrets")):
             self._changed_settings[name.namespace].append(name.name)
 
     def check(self, *, is_exact: bool) -> RuleResults:
         edits: dict[ObjectName, Edit] = {}
         creates_pods = False
-        for old in (self._writers.restored[name] for names in self._replaced.values() for name in names):
+        for old in filter(self._starts_again, self._writers.restored.values()):
             if not (rivals := self._find_rivals(old)):
                 continue
             if not is_exact and (handover := self._plan_handover(old, rivals)) is not None:
                 yield Effect(EffectCode.POD_OVERLAPS, old.name, handover.detail, is_prevented=True)
                 edits |= {edit.subject: edit for edit in handover.edits}
                 creates_pods |= handover.creates_pod
+                if rivals[0].name == old.name and self._was_outdated(old, rivals[0]):
+                    self.upgraded.add(old.name)
             elif any(has_started(rival.pod) for rival in rivals) and not self._overlaps_in_every_rollout(old):
                 yield Effect(EffectCode.POD_OVERLAPS, old.name, _describe(rivals))
         yield from edits.values()
+        yield from self._check_runs(is_exact=is_exact, handled=edits)
         # The scheduler takes a lost Node for ready for about a minute, and a StatefulSet never replaces a pod there.
         for name in self._lost.schedulable if creates_pods else ():
             if (node := self._edited.get(name, self._states.before(name))) is not None:
                 yield Edit(name, closed_to_new_pods(node), "keep new pods off it until its kubelet reports")
 
+    def _check_runs(self, *, is_exact: bool, handled: Collection[ObjectName]) -> RuleResults:
+        """A restored CronJob does not know its current run, and starts one at once. That Job's name is not known yet."""
+        for new in self._writers.newer.values():
+            owner = new.summary.controller
+            job = ObjectName("jobs", new.name.namespace, owner.name)
+            if owner.kind != "Job" or self._states.existed(job) or not (new.exclusive and self._is_forgotten(new)):
+                continue
+            name = cron_job_of(job)
+            cron_job = self._states.before(name)
+            if (
+                cron_job is None
+                or cron_job.body.is_true(SPEC, CRON_JOB_SUSPEND)
+                or self._lost.is_down(new.summary.node)
+            ):
+                continue
+            if not is_exact:
+                yield Effect(EffectCode.POD_OVERLAPS, name, f"waits for {_describe([new])}", is_prevented=True)
+                if new.name not in handled:
+                    yield self._stop(new, blocked=_template_labels(cron_job) | {_JOB_LABEL: None})
+            elif has_started(new.pod) and cron_job.body.text(*_CONCURRENCY_POLICY) in ("Forbid", "Replace"):
+                yield Effect(EffectCode.POD_OVERLAPS, name, _describe([new]))
+
+    def _is_stranded(self, name: ObjectName) -> bool:
+        old = self._writers.restored.get(name)
+        return old is not None and old.summary.node in self._lost.names
+
     def _starts_again(self, old: Writer) -> bool:
-        if old.name in self._edited or old.summary.node in self._lost.names:
+        if old.name in self._edited or self._is_stranded(old.name):
             return False
         newer = self._writers.newer.get(old.name)
         if newer is None or newer.pod.uid != old.pod.uid:
@@ -109,35 +159,63 @@ class OverlapRule:
     def _find_rivals(self, old: Writer) -> list[Writer]:
         """Return the newer pods that may be writing to the volumes of a restored pod, and that the restore forgets."""
         rivals = {}
-        for new in (new for volume in old.exclusive for new in self._writers.newer_on(volume)):
-            restored = self._states.before(new.name)
-            if new.summary.node and not has_finished(new.pod) and (restored is None or restored.uid != new.pod.uid):
-                rivals[new.name] = new
+        for volume in old.exclusive:
+            for new in filter(self._is_forgotten, self._writers.newer_on(volume)):
+                namesake = self._writers.restored.get(new.name)
+                if namesake is None or namesake is old or volume not in namesake.volumes:  # Else they always shared it.
+                    rivals[new.name] = new
         if old.name in rivals:  # The others already run next to that pod.
             return [rivals[old.name]]
         # Kubernetes does not wait for a pod on a Node that is down either, unless it needs its name.
-        running = (rivals[name] for name in sorted(rivals) if not self._lost.is_down(rivals[name].summary.node))
-        return [] if old.pod.is_terminating else list(running)
+        running = [rivals[name] for name in sorted(rivals) if not self._lost.is_down(rivals[name].summary.node)]
+        return [] if old.pod.is_terminating and not self._labels_of_next_pod(old) else running
+
+    def _is_forgotten(self, new: Writer) -> bool:
+        """Return whether a newer pod may be running, and is missing from the restored data."""
+        restored = self._states.before(new.name)
+        return (
+            bool(new.summary.node) and not has_finished(new.pod) and (restored is None or restored.uid != new.pod.uid)
+        )
+
+    def _workload(self, old: Writer, resource: str) -> StoredObject | None:
+        name = old.summary.workload
+        return self._states.before(name) if name is not None and name.resource == resource else None
+
+    def _labels_of_next_pod(self, old: Writer) -> dict[str, str]:
+        """Return the labels of the pod that a Deployment creates after a terminating one, or none if it creates no pod."""
+        deployment = self._workload(old, "deployments")
+        return _template_labels(deployment) if deployment is not None and deployment.body.number(*REPLICAS) else {}
+
+    def _was_outdated(self, old: Writer, new: Writer) -> bool:
+        stateful_set = self._workload(old, "statefulsets")
+        if stateful_set is None or not _is_in_partition(stateful_set, old.name):
+            return False
+        old_revision, new_revision = (writer.pod.labels.get(_REVISION_LABEL) for writer in (old, new))
+        return old_revision != new_revision == stateful_set.body.text(*_UPDATE_REVISION)
 
     def _overlaps_in_every_rollout(self, old: Writer) -> bool:
-        name = old.summary.workload
-        deployment = self._states.before(name) if name is not None and name.resource == "deployments" else None
-        return (
-            deployment is not None and deployment.body.text(SPEC, ObjectField(4, "strategy"), _TYPE) == "RollingUpdate"
-        )
+        deployment = self._workload(old, "deployments")
+        return deployment is not None and deployment.body.text(*STRATEGY) == "RollingUpdate"
 
     def _plan_handover(self, old: Writer, rivals: Sequence[Writer]) -> _Handover | None:
         if rivals[0].name == old.name:
             return None if self._lost.is_down(rivals[0].summary.node) else self._take_over_name(old, rivals[0])
         if any(self._states.existed(rival.name) for rival in rivals):
             return None
-        edits = [Edit(old.name, _waiting_for(rivals, old.pod), f"schedule it after {_describe(rivals)} has stopped")]
-        for rival in rivals:
-            body = rival.pod.body.without(METADATA, OWNERS)
-            body = body.with_entries(METADATA, LABELS, entries=rival.pod.labels | {_STOPPING_LABEL: rival.pod.uid})
-            stopping = _marked_for_deletion(rival.pod.with_body(body), now=self._states.now)
-            edits.append(Edit(rival.name, stopping, "keep it, and mark it for deletion"))
-        return _Handover(f"waits for {_describe(rivals)}", edits)
+        detail = f"waits for {_describe(rivals)}"
+        if old.pod.is_terminating:
+            return _Handover(detail, [self._stop(rival, blocked=self._labels_of_next_pod(old)) for rival in rivals])
+        waiting = Edit(old.name, _waiting_for(rivals, old.pod), f"schedule it after {_describe(rivals)} has stopped")
+        return _Handover(detail, [waiting, *map(self._stop, rivals)])
+
+    def _stop(self, new: Writer, *, blocked: _Selector | None = None) -> Edit:
+        """Keep a newer pod until it has stopped. No pod that matches `blocked` is scheduled until then."""
+        body = new.pod.body.without(METADATA, OWNERS)
+        body = body.with_entries(METADATA, LABELS, entries=new.pod.labels | {_STOPPING_LABEL: new.pod.uid})
+        if blocked:
+            body = _apart_from(blocked, new.name.namespace, body)
+        stopping = _marked_for_deletion(new.pod.with_body(body), now=self._states.now)
+        return Edit(new.name, stopping, "keep it, and mark it for deletion")
 
     def _take_over_name(self, old: Writer, new: Writer) -> _Handover | None:
         owners = [owner.content for owner in old.pod.body.parts(METADATA, OWNERS)]
@@ -145,7 +223,7 @@ class OverlapRule:
         replace = f"replace it with the newer pod {new.pod.uid}"
         newer = _describe([new])
         workload = old.summary.workload
-        stateful_set = self._states.before(workload) if workload and workload.resource == "statefulsets" else None
+        stateful_set = self._workload(old, "statefulsets")
         has_template = stateful_set is not None and _has_template(stateful_set, old, new)
 
         if stateful_set is None:  # An operator has shown that it creates this pod again.
@@ -157,6 +235,9 @@ class OverlapRule:
             return _Handover(f"waits for {newer}", [edit], creates_pod=True)
         if not _is_serving(new.pod):
             return None
+        # The restored Services and controllers select the pod by its former labels.
+        labels = pod.labels | (old.pod.labels if stateful_set is None else _template_labels(stateful_set))
+        pod = pod.with_body(pod.body.with_entries(METADATA, LABELS, entries=labels))
         if stateful_set is not None and has_template and _is_rolled(stateful_set, old.name):
             outdated = pod.body.without_entries(METADATA, LABELS, predicate=_REVISION_LABEL.__eq__)
             edit = Edit(old.name, pod.with_body(outdated), f"{replace}, marked as outdated")
@@ -168,14 +249,16 @@ class OverlapRule:
     def _is_created_at_once(self, stateful_set: StoredObject, old: Writer, new: Writer) -> bool:
         """In an ordered set, a pod waits until its predecessors are ready. They may never be ready without that pod.
 
-        They are known not to need it if it is not ready, or if it is the only pod that was replaced.
+        They are known not to need it if it is not ready, or if the restore interrupts no other pod of the set.
         """
         ordinals = range(stateful_set.body.number(*FIRST_ORDINAL), _ordinal(old.name))
         if stateful_set.body.text(*_POLICY) == "Parallel" or not ordinals:
             return True
-        if _is_serving(new.pod) and len(self._replaced[stateful_set.uid]) > 1:
+        if _is_serving(new.pod) and self._interruptions[stateful_set.uid] > 1:
             return False
-        names = (old.name._replace(name=f"{stateful_set.name}-{ordinal}") for ordinal in ordinals)
+        names = [old.name._replace(name=f"{stateful_set.name}-{ordinal}") for ordinal in ordinals]
+        if any(map(self._is_stranded, names)):
+            return False
         return all(pod is not None and _is_serving(pod) for pod in map(self._states.find_latest, names))
 
 
@@ -199,11 +282,18 @@ def _has_template(stateful_set: StoredObject, old: Writer, new: Writer) -> bool:
 
 
 def _is_rolled(stateful_set: StoredObject, pod: ObjectName) -> bool:
+    return stateful_set.body.text(*_UPDATE_STRATEGY, _TYPE) != "OnDelete" and _is_in_partition(stateful_set, pod)
+
+
+def _is_in_partition(stateful_set: StoredObject, pod: ObjectName) -> bool:
+    """Return whether the pod is created from the set's latest template."""
     body = stateful_set.body
     partition = body.number(*_UPDATE_STRATEGY, ObjectField(2, "rollingUpdate"), ObjectField(1, "partition"))
-    return (
-        body.text(*_UPDATE_STRATEGY, _TYPE) != "OnDelete" and _ordinal(pod) - body.number(*FIRST_ORDINAL) >= partition
-    )
+    return _ordinal(pod) - body.number(*FIRST_ORDINAL) >= partition
+
+
+def _template_labels(workload: StoredObject) -> dict[str, str]:
+    return template_of(workload).entries(METADATA, LABELS)
 
 
 def _settings(writer: Writer) -> tuple[object, ...]:
@@ -236,35 +326,44 @@ def _marked_for_deletion(pod: StoredObject, *, now: datetime) -> StoredObject:
 def _waiting_for(rivals: Iterable[Writer], pod: StoredObject) -> StoredObject:
     """Return the pod as pending, such that the scheduler returns it to its Node after the rivals are gone."""
     body = pod.body
-
-    def message(*fields: tuple[int, str, Any]) -> Any:
-        result = body.empty()
-        for number, name, value in fields:
-            result = result.with_value(ObjectField(number, name), value=value)
-        return result.content
-
-    def label_is(key: str, value: str) -> Any:
-        return message((1, "key", key), (2, "operator", "In"), (3, "values", [value]))
-
-    terms = [
-        message(
-            (1, "labelSelector", message((2, "matchExpressions", [label_is(_STOPPING_LABEL, rival.pod.uid)]))),
-            (2, "namespaces", [rival.name.namespace]),
-            (3, "topologyKey", _ALL_NODES),
-        )
-        for rival in rivals
-    ]
-    body = _appended(body, (*_AFFINITY, ObjectField(3, "podAntiAffinity"), _REQUIRED), terms)
+    for rival in rivals:
+        body = _apart_from({_STOPPING_LABEL: rival.pod.uid}, rival.name.namespace, body)
     if node := body.text(*NODE_NAME):
         # The pod already has its place, so no cordon, later taint or spread constraint may keep it from there.
         required = (*_AFFINITY, ObjectField(1, "nodeAffinity"), _REQUIRED)
-        term = message((2, "matchFields", [label_is("metadata.name", node)]))
+        term = _message(body, (2, "matchFields", [_requirement(body, "metadata.name", node)]))
         body = _appended(body.without(*required), (*required, ObjectField(1, "nodeSelectorTerms")), [term])
-        toleration = message((2, "operator", "Exists"), (4, "effect", "NoSchedule"))
+        toleration = _message(body, (2, "operator", "Exists"), (4, "effect", "NoSchedule"))
         body = _appended(body, (SPEC, ObjectField(22, "tolerations")), [toleration])
         body = body.without(*NODE_NAME).without(SPEC, ObjectField(33, "topologySpreadConstraints"))
-    status = message((1, "phase", "Pending"), (9, "qosClass", body.text(STATUS, ObjectField(9, "qosClass"))))
+    status = _message(body, (1, "phase", "Pending"), (9, "qosClass", body.text(STATUS, ObjectField(9, "qosClass"))))
     return pod.with_body(body.with_value(STATUS, value=status))
+
+
+def _apart_from(selector: _Selector, namespace: str, pod: ObjectBody) -> ObjectBody:
+    """Add an anti-affinity across all Nodes. The scheduler applies it whichever of the two pods arrives last."""
+    requirements = [_requirement(pod, key, value) for key, value in selector.items()]
+    term = _message(
+        pod,
+        (1, "labelSelector", _message(pod, (2, "matchExpressions", requirements))),
+        (2, "namespaces", [namespace]),
+        (3, "topologyKey", _ALL_NODES),
+    )
+    return _appended(pod, (*_AFFINITY, ObjectField(3, "podAntiAffinity"), _REQUIRED), [term])
+
+
+def _requirement(model: ObjectBody, key: str, value: str | None) -> Any:
+    if value is None:
+        return _message(model, (1, "key", key), (2, "operator", "Exists"))
+    return _message(model, (1, "key", key), (2, "operator", "In"), (3, "values", [value]))
+
+
+def _message(model: ObjectBody, *fields: tuple[int, str, Any]) -> Any:
+    """Return the content of a message in the encoding of `model`. Each field has its number, name and value."""
+    result = model.empty()
+    for number, name, value in fields:
+        result = result.with_value(ObjectField(number, name), value=value)
+    return result.content
 
 
 def _appended(body: ObjectBody, path: Sequence[ObjectField], items: Sequence[Any]) -> ObjectBody:

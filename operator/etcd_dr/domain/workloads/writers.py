@@ -26,6 +26,8 @@ from etcd_dr.domain.workloads.states import ClusterStates, ObjectName
 from etcd_dr.domain.workloads.volumes import CLAIM_TEMPLATES, REPLICAS, VOLUME_NAME
 
 MOUNTS = ObjectField(9, "volumeMounts")
+STRATEGY = (SPEC, ObjectField(4, "strategy"), ObjectField(1, "type"))
+"""The strategy of a Deployment."""
 _CLAIM = "persistentVolumeClaim"
 _HOST_PATH = "hostPath"
 _SOURCES = {
@@ -89,7 +91,7 @@ class Writer:
 
 
 class Writers:
-    """The pods with writable volumes that have changed. Volumes that replicas share by design are omitted.
+    """The pods with writable volumes that have changed. Volumes that several versions share by design are omitted.
 
     Attributes:
         restored: The unfinished pods of the restore point.
@@ -130,12 +132,13 @@ class Writers:
         summary = PodSummary.of(name, pod)
         workload = self._states.before(summary.workload) if summary.workload is not None and not is_newer else None
         shared = _shared_volumes(workload) if workload is not None else ()
+        omitted = shared if workload is not None and _mixes_versions(workload) else ()
         volumes = {}
         exclusive = set()
-        for volume in (volume for volume in written if volume not in shared):
+        for volume in (volume for volume in written if volume not in omitted):
             resolved, is_guarded = self._resolve(volume, name.namespace, is_newer=is_newer)
             volumes[resolved] = written[volume]
-            if not is_guarded:
+            if not is_guarded and volume not in shared:
                 exclusive.add(resolved)
         return Writer(pod, summary, volumes, frozenset(exclusive))
 
@@ -153,9 +156,14 @@ class Writers:
 
 
 def writing_containers(workload: StoredObject) -> set[str]:
-    """Return the containers of a workload's template that write to a volume that its replicas do not share."""
-    shared = _shared_volumes(workload)
+    """Return the containers of a workload's template that write to a volume that its versions do not share."""
+    shared = _shared_volumes(workload) if _mixes_versions(workload) else ()
     return {name for volume, images in _template_volumes(workload).items() if volume not in shared for name in images}
+
+
+def _mixes_versions(workload: StoredObject) -> bool:
+    """Return whether old and new replicas run together during a rollout."""
+    return workload.kind != "Deployment" or workload.body.text(*STRATEGY) != "Recreate"
 
 
 def _shared_volumes(workload: StoredObject) -> set[Volume]:
