@@ -1,4 +1,4 @@
-"""A plan's warnings about the locks and v2 keys of clients other than Kubernetes."""
+"""How a plan treats the locks and v2 keys of clients other than Kubernetes."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 
 from builders.planning import PlanningHarness
 from etcd_dr.domain.nodes.etcd import SettingsBySource
-from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
+from etcd_dr.domain.recovery.candidate import PlanOptions
 from etcd_dr.domain.recovery.planning.v2_plan import needs_v2_consent
 
 V2_ENABLED = SettingsBySource(flags={"enable-v2": "true"})
@@ -14,13 +14,6 @@ V2_ENABLED = SettingsBySource(flags={"enable-v2": "true"})
 
 def has_v2_difference(plan) -> bool:
     return any(difference.code == "etcd.v2_keys" for difference in plan.surroundings)
-
-
-def test_kubernetes_gets_no_warning_about_locks(planning: PlanningHarness) -> None:
-    planning.wipe("cp1", "cp2")
-    planning.stop("cp3")
-
-    assert not any("former holder" in reason for reason in planning.assess().candidate(RecoveryMethod.REBUILD).reasons)
 
 
 def test_rebuild_states_the_loss_of_v2_keys_and_needs_consent(planning: PlanningHarness) -> None:
@@ -67,20 +60,12 @@ def test_reads_v2_keys_from_the_files(planning: PlanningHarness, settings, keys,
     assert (needs_v2_consent(plan), has_v2_difference(plan)) == (needs_consent, needs_consent)
 
 
-@pytest.mark.parametrize(
-    ("is_running", "snapshot_revision", "warns"), [(True, 900, False), (False, 900, True), (True, 5000, True)]
-)
-def test_rebuild_warns_about_locks_if_the_survivor_may_lag(
-    planning: PlanningHarness, is_running, snapshot_revision, warns
-) -> None:
-    planning.set_platform("systemd")
-    planning.save_snapshot(revision=snapshot_revision)
-    for node in planning.plane.nodes:
-        node.writers = {}
+@pytest.mark.parametrize("is_running", [True, False])
+def test_rebuild_from_a_survivor_that_may_lag_protects_the_locks(planning: PlanningHarness, is_running) -> None:
     planning.wipe("cp1", "cp2")
     if not is_running:
         planning.stop("cp3")
 
-    reasons = planning.assess().candidate(RecoveryMethod.REBUILD).reasons
+    kinds = [step.kind for step in planning.plan().steps]
 
-    assert any("former holder" in reason for reason in reasons) is warns
+    assert kinds.index("fetch-survivor") < kinds.index("protect-workloads") < kinds.index("build-data")

@@ -35,6 +35,7 @@ from etcd_dr.domain.recovery.steps import (
     ManualStep,
     PlaceData,
     Preflight,
+    ProtectWorkloads,
     SetDataAside,
     StageData,
     StartEtcd,
@@ -63,6 +64,7 @@ def test_rebuilds_from_the_survivor_when_two_of_three_disks_are_lost(planning: P
     assert result.phases == [
         phase(Preflight),
         phase(FetchSurvivor, "cp3"),
+        phase(ProtectWorkloads),
         concurrently(phase(UploadSource, *ALL_MEMBERS), phase(BuildData, *ALL_MEMBERS)),
         phase(StageData, *ALL_MEMBERS),
         phase(FenceWriters, *ALL_MEMBERS),

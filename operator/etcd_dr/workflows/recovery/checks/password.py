@@ -55,7 +55,7 @@ def _find_database(
     if execution.workspace.size_bytes(path):
         return path
     cleanup.callback(execution.workspace.discard, path)
-    cleanup.callback(execution.workspace.discard, source_data.unverified_file(execution))
+    cleanup.callback(execution.workspace.discard, source_data.preview_file(execution))
     ports = replace(execution.ports, no_store_writes=True)
     preview = replace(execution, ports=ports, recorder=JournalRecorder(execution.plan, None, ports.context, by=""))
     try:

@@ -67,7 +67,7 @@ def source_file(execution: RecoveryExecution) -> Path:
     return execution.workspace.path("source", "snapshot.db")
 
 
-def unverified_file(execution: RecoveryExecution) -> Path:
+def preview_file(execution: RecoveryExecution) -> Path:
     return execution.workspace.path("source", "unverified.db")
 
 
@@ -309,7 +309,7 @@ def download_survivor(
     intact database.
     """
     path = source_file(execution)
-    execution.workspace.discard(unverified_file(execution))
+    execution.workspace.discard(preview_file(execution))
     streamed = _stream_survivor(step, execution, path) if step.endpoint else None
     origin = {} if streamed else read_files(path)
     examination = boltdb.examine(path, with_hash_kv=True, before_bump=bool(planned_bump(execution)), check_trailer=True)
@@ -332,7 +332,7 @@ def database_for_checks(execution: RecoveryExecution) -> Path:
     step = next((step for step in execution.plan.steps if isinstance(step, FetchSurvivor)), None)
     if step is None or step.id in execution.recorder.progress.done:
         return source_file(execution)
-    path = unverified_file(execution)
+    path = preview_file(execution)
     if not (step.endpoint and _stream_survivor(step, execution, path)):
         if step.replay is not None:
             _replay_survivor(step, execution, path)
