@@ -412,7 +412,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "workloads.effects.is_prevented": "whether etcd-dr prevents the effect",
         "workloads.effects.code": EffectCode,
         "clients": (
-            "the keys outside Kubernetes; null unless the recovery affects any. It has `ended_leases` if leases are not "
+            "the keys outside Kubernetes; null unless the recovery affects any. It has `ended_leases` only if leases are not "
             "restored, and `wait_seconds` if etcd stays down until leases have expired"
         ),
         "clients.compared_with": "the newer state; empty if none was readable",

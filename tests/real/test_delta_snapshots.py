@@ -111,7 +111,7 @@ def test_restore_stops_at_a_damaged_delta_and_otherwise_returns_every_key(
     last.write_bytes(intact[:-10])
     stopped = nodes.cli("restore", tmp_path / "backups", "--yes")
     last.write_bytes(intact)
-    restored = nodes.cli("restore", tmp_path / "backups", "--yes")
+    restored = nodes.cli("restore", tmp_path / "backups", "--yes", "--exact")  # The default blocks /leased.
 
     assert stopped.status != 0
     assert last.name in stopped.out + stopped.err
