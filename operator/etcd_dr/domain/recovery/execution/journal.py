@@ -41,6 +41,8 @@ STALE_FACT = "is_stale"
 """Marks an `INTENT` entry that only invalidates a step's result. The step runs again later."""
 CONSENTS_FACT = "consents"
 """The consents to risks with which a run has started."""
+LOST_NODES_FACT = "declared_lost"
+"""The nodes without which a resume or an abort runs. The entry that starts the run lists all of them."""
 NAMELESS_DIGEST_FACT = "plan_digest_without_names"
 """The digest of the plan as a store has it if the names are withheld. It is recorded if it differs from the plan's."""
 _NAMING_FACTS: Mapping[str, type[WorkloadImpact | ClientImpact | ExpectedWorkloads]] = {
@@ -158,6 +160,8 @@ class JournalProgress:
     """The steps at which the recovery paused to wait for the user."""
     finished_at: datetime | None = None
     undone_steps: frozenset[str] = frozenset()
+    lost_nodes: tuple[str, ...] = ()
+    """The nodes that the user has declared lost since the plan was confirmed. `Plan.statements` has the earlier ones."""
 
     @classmethod
     def of(cls, entries: Iterable[JournalEntry]) -> JournalProgress:
@@ -171,12 +175,15 @@ class JournalProgress:
         facts: dict[str, StepFacts] = {}
         started_at: datetime | None = None
         finished_at: datetime | None = None
+        lost_nodes: tuple[str, ...] = ()
         for entry in entries:
             state = _STATE_AFTER_ENTRY.get(entry.kind, state)
             finished_at = (finished_at or entry.at) if state.is_terminal else None
             match entry.kind:
                 case EntryKind.BEGUN:
                     started_at = entry.at
+                case EntryKind.RESUMED | EntryKind.ABORTING:
+                    lost_nodes = tuple(names_in(entry.facts, LOST_NODES_FACT))
                 case EntryKind.INTENT:
                     done.discard(entry.step)  # Running a step again invalidates its earlier result.
                     if entry.step not in started_steps:
@@ -208,6 +215,7 @@ class JournalProgress:
             paused_steps=frozenset(paused_steps),
             finished_at=finished_at,
             undone_steps=frozenset(undone_steps),
+            lost_nodes=lost_nodes,
         )
 
 
