@@ -73,6 +73,8 @@ class ReadinessSettings:
     is_external: bool = False
     changes: RecordingSettings = field(default_factory=RecordingSettings)
     server: DistributionServer | None = None
+    has_only_endpoints: bool = False
+    """Whether the settings have the members' endpoints, but do not show how to reach their nodes."""
     remote_stores: frozenset[str] = frozenset()
     """The names of the stores that do not appear to be on the cluster's machines."""
 
@@ -155,6 +157,11 @@ class Readiness:
         return ReadinessVerdict.of(worst_severity(self.reasons))
 
     @property
+    def backup_verdict(self) -> ReadinessVerdict:
+        """The verdict for the backup alone, which is as usable as before if only the nodes are inaccessible."""
+        return ReadinessVerdict.of(_backup_severity(self.reasons))
+
+    @property
     def summary(self) -> str:
         first = next((reason.summary for reason in self.reasons if reason.severity is not Severity.INFO), "")
         return f"{self.verdict.label}: {first}" if first else self.verdict.label
@@ -200,11 +207,14 @@ def _effect_on_restore(finding: Finding, codes: Collection[str]) -> Severity:
             return finding.severity
 
 
+def _backup_severity(reasons: Sequence[Finding]) -> Severity:
+    return worst_severity(reason for reason in reasons if reason.code != "nodes.no_access")
+
+
 def reprovision_status(
     source: Snapshot | None, catalog: Catalog, reasons: Sequence[Finding], *, remote_stores: frozenset[str]
 ) -> ReprovisionStatus:
-    # Access to the current nodes is irrelevant after they are lost.
-    severity = worst_severity(reason for reason in reasons if reason.code != "nodes.no_access")
+    severity = _backup_severity(reasons)  # Access to the current nodes is irrelevant after they are lost.
     if source is None or severity in (Severity.CRITICAL, Severity.UNKNOWN):
         return without_usable_snapshot(is_certain=severity is Severity.CRITICAL)
     return evaluate_reprovision(source, catalog.snapshots, remote_stores=remote_stores)

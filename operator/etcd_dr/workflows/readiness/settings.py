@@ -188,6 +188,7 @@ def readiness_settings(
         is_external=target.external_backups is not None,
         server=target.server,
         changes=recording_settings(target),
+        has_only_endpoints=target.etcd is not None and not target.etcd.kubeadm and not target.has_node_access,
         remote_stores=remote_stores(target),
     )
 

@@ -37,7 +37,7 @@ from etcd_dr.domain.snapshots.manifest import recipients_of
 from etcd_dr.domain.snapshots.mass_deletion import describe_deletion, drop_between_snapshots
 from etcd_dr.domain.snapshots.regressions import find_history_break, find_regressions
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.verification import PassedDryRun, VerificationLevel
+from etcd_dr.domain.snapshots.verification import FailedDryRun, PassedDryRun, VerificationLevel
 from etcd_dr.domain.text import escape_unprintable, format_count, format_duration
 from etcd_dr.errors import Failure
 from etcd_dr.hints import ShellCommand, hint
@@ -46,6 +46,15 @@ _LIST_SNAPSHOTS_HINT = hint("List the snapshots and their verification results:"
 _COMPARE_HINT = hint(
     "Take a new snapshot, which is compared with the members that respond:", ShellCommand("etcd-dr snapshot save")
 )
+_CONFIGURE_NODES_HINT = hint(
+    "Set up access to the nodes:",
+    ShellCommand("etcd-dr docs set-up-node-access"),
+    "Then repeat the dry run:",
+    ShellCommand("etcd-dr restore --dry-run"),
+    "The backup is not affected. To restore it manually, see `etcd-dr docs restore-without-etcd-dr`.",
+)
+_NODES_CHECK = "nodes"
+"""The code of a dry run's check for usable nodes. The reason of a recorded failure starts with the check's code."""
 _MASS_DELETION_PERCENT = 50.0
 _NATIVE_RECIPIENT = re.compile(r"age1[a-z0-9]{58}")
 _MAX_DRY_RUN_AGE = timedelta(days=90)
@@ -317,13 +326,15 @@ def failed_runs(facts: ReadinessFacts) -> Iterator[RuleMatch]:
     FindingCode(
         "nodes.no_access",
         "critical, warning",
-        "None of the nodes is accessible from this machine. The severity is `warning` if some nodes are accessible.",
+        "None of the nodes is accessible from this machine, or none is configured and the last dry run could not use "
+        "any. The severity is `warning` if some nodes are accessible.",
         "See `etcd-dr docs set-up-node-access`.",
     ),
     FindingCode(
         "nodes.not_checked",
         "warning, info",
-        "Node access was not checked, and there is no current dry run. The operator reports the severity `info`.",
+        "Node access was not checked, and there is no current dry run. The operator reports the severity `info`, "
+        "unless only the members' endpoints are configured.",
         "Run `etcd-dr restore --dry-run` on the machine that you would restore from.",
     ),
     FindingCode(
@@ -340,12 +351,22 @@ def node_access(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]:
         checked = format_time_ago(dry_run.at, now=facts.now)
         yield RuleMatch(f"access to the nodes was last checked {checked} by {dry_run.by}", code="nodes.checked_earlier")
         return
+    if (failure := _failure_without_nodes(facts)) is not None:
+        yield RuleMatch(
+            f"a restore cannot start, because no nodes are configured and {_describe_failure(failure, facts)}",
+            _CONFIGURE_NODES_HINT,
+            code="nodes.no_access",
+            severity=Severity.CRITICAL,
+        )
+        return
     if not facts.node_access and unresolved_failure(facts.catalog.snapshots) is not None:
         return  # `failed_dry_run` has the same advice.
     if not facts.node_access:
-        severity = Severity.INFO if facts.node_access is None else Severity.WARNING
+        is_unconfigured = facts.settings.has_only_endpoints
+        severity = Severity.INFO if facts.node_access is None and not is_unconfigured else Severity.WARNING
+        cause = "no nodes are configured" if is_unconfigured else "access to the nodes was not checked"
         yield RuleMatch(
-            "access to the nodes was not checked, so it is unknown whether a restore can start",
+            f"{cause}, so it is unknown whether a restore can start",
             hint(
                 "Check access from the machine that you would restore from:",
                 ShellCommand("etcd-dr restore --dry-run"),
@@ -381,16 +402,28 @@ def node_access(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]:
 )
 def failed_dry_run(facts: ReadinessFacts, _source: Snapshot) -> Iterator[RuleMatch]:
     failure = unresolved_failure(facts.catalog.snapshots)
-    if failure is not None and facts.settings.server is None:
-        failed = format_time_ago(failure.at, now=facts.now)
+    if failure is not None and facts.settings.server is None and _failure_without_nodes(facts) is None:
         yield RuleMatch(
-            escape_unprintable(f"the last dry run, {failed} by {failure.by}, failed: {failure.reason}"),
+            _describe_failure(failure, facts),
             hint(
                 "Fix the cause, then repeat the dry run on the machine that you would restore from:",
                 ShellCommand("etcd-dr restore --dry-run"),
                 _signing_advice(facts),
             ),
         )
+
+
+def _failure_without_nodes(facts: ReadinessFacts) -> FailedDryRun | None:
+    """Return the last dry run if it could not use the nodes, and no other way to reach them is known."""
+    if facts.node_access or not facts.settings.has_only_endpoints:
+        return None
+    failure = unresolved_failure(facts.catalog.snapshots)
+    return failure if failure is not None and failure.reason.startswith(f"{_NODES_CHECK}: ") else None
+
+
+def _describe_failure(failure: FailedDryRun, facts: ReadinessFacts) -> str:
+    failed = format_time_ago(failure.at, now=facts.now)
+    return escape_unprintable(f"the last dry run, {failed} by {failure.by}, failed: {failure.reason}")
 
 
 def _current_dry_run(facts: ReadinessFacts, source: Snapshot) -> PassedDryRun | None:
