@@ -381,6 +381,7 @@ class OperatorProcess:
             check.start(self._store_check_pool)
 
     def _resume_after_repair(self, cluster: str) -> None:
+        self.controllers[cluster].runs.cancel_backoff()
         self._refresh_now(cluster)
         self._check_schedules_now(cluster)
 

@@ -3,6 +3,7 @@
 - When a trigger fires, the operator checks the store to determine whether a snapshot is due
   (domain/snapshots/schedule.py). This prevents duplicate snapshots, and missed snapshots after a restart.
 - Only one snapshot runs at a time. If a trigger fires during a snapshot, the check is retried a few seconds later.
+- Several triggers can fire for one run. After a failure, they all wait for the retry time or for the next slot.
 - A drill normally tests a stored snapshot. If the operator cannot decrypt that snapshot, the drill tests an unencrypted
   copy of the next snapshot.
 - If the main store is unusable, the snapshot goes to the first working copy, and the slot is claimed in that store.
@@ -80,6 +81,14 @@ class SnapshotRunOrigin:
 _SCHEDULED = SnapshotRunOrigin("scheduled")
 
 
+@dataclass(frozen=True, slots=True)
+class _Backoff:
+    """The pause after a failed scheduled snapshot. It ends early if the clock is set back."""
+
+    since: datetime
+    until: datetime
+
+
 class SnapshotRunner:
     """Takes the snapshots of one cluster and applies the retention policy. Public methods are thread-safe.
 
@@ -93,6 +102,7 @@ class SnapshotRunner:
         self._snapshot_lock = scope.snapshot_lock
         self._drills = OperatorDrillRunner(scope)
         self._own_failures = 0  # the count on the board includes the failures of the previous leader
+        self._backoff: _Backoff | None = None
         self._is_drill_pending = False
         self.before_retention: Callable[[Term], SnapshotId | None] = lambda _: None
         self.pruners = {store: StorePruner(scope, store, self._run_before_retention) for store in scope.stores}
@@ -110,9 +120,16 @@ class SnapshotRunner:
                 if term is None:
                     self._publish_next_run(schedule)
                     return None
+                backoff = self._backoff
+                if backoff is not None and backoff.since <= self._scope.now() < backoff.until:
+                    return backoff.until
                 with self._scope.job("snapshot") as job:
                     return self._with_failover(lambda store: self._save_if_due(store, schedule, term))
                 return self._record_failure(job.error, schedule)
+
+    def cancel_backoff(self) -> None:
+        """Let the next check retry a failed snapshot at once, because the cause is known to be fixed."""
+        self._backoff = None
 
     def update_next_run(self) -> None:
         with self._scope.term(is_urgent=True) as term:
@@ -447,6 +464,7 @@ class SnapshotRunner:
         now = self._scope.now()
         failures = scope.state.failures + 1
         next_check_at = now + retry_delay(failures=failures, gap=schedule.longest_gap(now))
+        self._backoff = _Backoff(now, min(next_check_at, schedule.start_of(schedule.next_after(now))))
         scope.count("snapshot", result="failure")
         scope.update(failures=failures, last_failure=Failure.of(error), next_start_at=next_check_at)
         self._own_failures = self._own_failures + 1 if failures > 1 else 1
