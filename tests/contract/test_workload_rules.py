@@ -119,7 +119,11 @@ def test_ordinary_activity_has_no_effect_and_no_line(restore):
     constant = [volume(), claim(), cron_job(), make("Job", "done", status=COMPLETE), make("Job", "running")]
     owner = make("ReplicaSet", "web-1")
     before = [node("w1"), pod("web-a", owner=owner), make("ConfigMap", "lock"), workload("Deployment")]
-    after = [node("w1", address="192.0.2.2"), pod("web-b", owner=owner), workload("Deployment", replicas=5)]
+    after = [
+        node("w1", address="192.0.2.2"),
+        pod("web-b", owner=owner),
+        workload("Deployment") | {"status": {"replicas": 1}},
+    ]
 
     assert restore(constant + before, constant + after) == []
     assert restore.writes == {}
@@ -607,13 +611,16 @@ def test_workloads_that_were_available_are_recorded(restore):
 
 # Changes that are only named
 
+HOST_PATH = {"name": "data", "hostPath": {"path": "/data"}}
+
 
 @pytest.mark.parametrize(
     ("kind", "storage"),
     [
         ("StatefulSet", {"volumeClaimTemplates": [{"metadata": {"name": "data"}}]}),
-        ("StatefulSet", {"volumes": [{"name": "data", "hostPath": {"path": "/data"}}]}),
+        ("StatefulSet", {"volumes": [HOST_PATH]}),
         ("Deployment", {"volumes": [CLAIM_VOLUME]}),
+        ("Deployment", {"volumes": [HOST_PATH]}),
     ],
 )
 def test_downgrade_and_scale_down_of_a_workload_with_volumes_are_named(restore, kind, storage):
@@ -622,7 +629,58 @@ def test_downgrade_and_scale_down_of_a_workload_with_volumes_are_named(restore, 
     downgrade, scale_down = summary_lines(restore.impact)
     assert "db in shop (db:17 to db:16)" in downgrade
     assert "To avoid the downgrade" in downgrade
-    assert "3 replicas to 1" in scale_down
+    assert "3 replicas to 1, has volumes" in scale_down
+
+
+@pytest.mark.parametrize("kind", ["Deployment", "StatefulSet"])
+@pytest.mark.parametrize(
+    ("current", "restored", "line"),
+    [
+        (2, 0, "Scaled down: {}s/db in shop (2 replicas to 0)"),
+        (1, 3, "Scaled up: {}s/db in shop (1 replica to 3)"),
+    ],
+)
+def test_replicas_of_a_workload_without_volumes_are_named(restore, kind, current, restored, line):
+    restore([workload(kind, replicas=restored)], [workload(kind, replicas=current)])
+
+    assert summary_lines(restore.impact) == [line.format(kind.lower())]
+
+
+def test_workloads_that_stop_or_have_volumes_are_named_first(restore):
+    def deployment(name, replicas, volumes=()):
+        return make("Deployment", name, spec={"replicas": replicas, "template": {"spec": pod_spec(volumes=volumes)}})
+
+    before = [*(deployment(name, 1) for name in "abc"), deployment("data", 1, [HOST_PATH]), deployment("web", 0)]
+    after = [document | {"spec": document["spec"] | {"replicas": 2}} for document in before]
+
+    assert restore(before, after) == [f"workload.scaled_down {name}" for name in ("web", "data", "a", "b", "c")]
+    [line] = summary_lines(restore.impact)
+    assert line.endswith("and 2 more")
+    assert summary_lines(restore.impact.without_names()) == ["Scaled down: 5 objects"]
+
+
+@pytest.mark.parametrize("kind", ["Deployment", "StatefulSet", "DaemonSet"])
+def test_workload_that_disappears_or_comes_back_is_named(restore, kind):
+    terminating = workload(kind)
+    terminating["metadata"] |= DELETING | {"finalizers": ["foregroundDeletion"]}
+
+    assert restore([], [workload(kind)]) == ["workload.removed db"]
+    assert restore([workload(kind)], []) == ["workload.returns db"]
+    assert restore([workload(kind)], [terminating]) == ["workload.returns db"]
+    assert "workload.removed db" not in restore([], [terminating])
+    assert "workload.returns db" not in restore([terminating], [])
+    assert restore([workload(kind)]) == []  # There is no newer state.
+
+
+def test_uninstalled_operator_that_comes_back_is_named_with_the_other_changes(restore):
+    operator = make("Deployment", "a", spec={"template": {"metadata": {"annotations": {"etcd-dr/config": "1"}}}})
+
+    restore([operator], [make("ConfigMap", "later")])
+
+    assert summary_lines(restore.impact) == [
+        "Comes back: deployments/a in shop (the etcd-dr operator, with its former settings)",
+        "Also reverted: configmaps (1)",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -647,7 +705,7 @@ def test_reverted_settings_of_the_operator_are_named(restore, before, after, is_
         for annotations in (before, after)
     )
 
-    assert restore(old, new) == ["operator.reverted a"] * is_named
+    assert ("operator.reverted a" in restore(old, new)) == is_named
     assert len([*follow_up_tasks(restore.impact, source_flags="")]) == is_named
 
 

@@ -25,7 +25,7 @@ from etcd_dr.domain.workloads.jobs import check_cron_jobs, check_jobs
 from etcd_dr.domain.workloads.nodes import LostNodes, add_control_plane_nodes, check_nodes
 from etcd_dr.domain.workloads.overlaps import OverlapRule
 from etcd_dr.domain.workloads.pods import PodChanges
-from etcd_dr.domain.workloads.reverted import check_operator, check_other_objects, check_replicas
+from etcd_dr.domain.workloads.reverted import check_operator, check_other_objects, check_workloads
 from etcd_dr.domain.workloads.run_results import RunResults
 from etcd_dr.domain.workloads.states import (
     ROUTINE_RESOURCES,
@@ -140,6 +140,7 @@ def analyze(records: ComparedRecords, selector: RecordSelector, options: Analysi
         results += _check_writers(states, running, pods, lost, results, is_exact=options.is_exact)
         results += (Effect(EffectCode.UNREADABLE, name) for name in states.unreadable)
         results.sort(key=_by_namespace)
+        results += check_workloads(states)  # This rule has its own order.
         if options.lists_workloads:
             evicted_from = () if options.is_exact else stranded.evicted_from
             restored_clusters.append(describe_cluster(states, pods, lost_nodes=evicted_from))
@@ -180,7 +181,6 @@ def _run_rules(
     yield from check_deletions(states, deletions)
     yield from check_jobs(states, pods, run_results)
     yield from check_cron_jobs(states, run_results)
-    yield from check_replicas(states)
     yield from check_webhooks(states, lost.names)
     yield from check_nodes(states, deleted_nodes=options.deleted_nodes)
     yield from add_control_plane_nodes(states, options.control_plane)

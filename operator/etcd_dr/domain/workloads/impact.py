@@ -28,8 +28,10 @@ class EffectCode(StrEnum):
     WORK_REPEATS = "work.repeats"
     WORK_MAY_REPEAT = "work.may_repeat"
     RESULT_REVERTED = "work.result_reverted"
+    WORKLOAD_REMOVED = "workload.removed"
     SCALED_DOWN = "workload.scaled_down"
     IMAGE_REVERTED = "image.reverted"
+    WORKLOAD_RETURNS = "workload.returns"
     VOLUME_ATTACHED = "volume.attached"
     WEBHOOK_STRANDED = "webhook.stranded"
     POD_STRANDED = "pod.stranded"
@@ -42,6 +44,7 @@ class EffectCode(StrEnum):
     FINALIZER_FORGOTTEN = "finalizer.forgotten"
     OPERATOR_REVERTED = "operator.reverted"
     SUSPENSION_REVERTED = "suspension.reverted"
+    SCALED_UP = "workload.scaled_up"
 
 
 DESTRUCTIVE_EFFECTS = (
