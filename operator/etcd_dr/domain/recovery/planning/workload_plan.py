@@ -10,6 +10,7 @@ from etcd_dr.domain.cluster import INITIAL_REVISION, format_etcd_id
 from etcd_dr.domain.nodes.discovery import hosts_of
 from etcd_dr.domain.nodes.node_objects import MachineName
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.discarded_writes import DiscardedWrites
 from etcd_dr.domain.recovery.execution.journal import MAX_PLAN_BYTES
 from etcd_dr.domain.recovery.plan import Plan, api_server_nodes, restore_namespace_command
@@ -19,6 +20,20 @@ from etcd_dr.errors import RecoveryError
 from etcd_dr.hints import ShellCommand, hint
 
 _MAX_COMPARED_BYTES = 100_000_000  # This takes 8 s over a 100 Mbit/s link.
+
+
+def checks_current_workloads(candidate: Candidate, assessment: Assessment) -> bool:
+    """Return whether the method ends an interruption of Kubernetes without listing the workloads, as a restore does.
+
+    A start or replacement of some members interrupts nothing if the cluster has quorum. A repair counts in any case,
+    because an alarm or an expired certificate also stops Kubernetes.
+    """
+    rules = assessment.platform.planning
+    if candidate.method is RecoveryMethod.RESTORE or not (
+        rules.is_kubernetes_only or rules.stores_kubernetes(assessment)
+    ):
+        return False
+    return not assessment.has_quorum or candidate.method not in (RecoveryMethod.START, RecoveryMethod.REPLACE)
 
 
 def protection_fields(
