@@ -64,6 +64,8 @@ class CommandLine:
 
     directory: Path
     environment: dict[str, str] = field(default_factory=dict)
+    admin_kubeconfig: Path | None = None
+    """The kubeconfig of the control-plane node on which the commands run."""
 
     def __post_init__(self) -> None:
         (self.directory / "store").mkdir(exist_ok=True)
@@ -92,6 +94,7 @@ class CommandLine:
             stdout=out,
             stderr=err,
             default_config_paths=(self.directory / "etcd-dr.yaml",),
+            admin_kubeconfig=self.admin_kubeconfig,
         )
         call = ProgramCall(process, [str(argument) for argument in arguments])
         status = execute(call)

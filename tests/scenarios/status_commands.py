@@ -93,7 +93,7 @@ class StatusCommands:
             return {error.code}
         return _problem_codes(readiness)
 
-    def status(self, *, is_configured: bool = True) -> ClusterOverview:
+    def status(self) -> ClusterOverview:
         """Return the result of `etcd-dr status`."""
         operator = self._operator
         monitor = HealthMonitor(cluster="prod", observer=self._observer(), events=operator.events)
@@ -104,12 +104,12 @@ class StatusCommands:
             readiness = evaluate_readiness(unread)
         else:
             nodes = check_node_access(FakeControlPlane.of("m1", "m2", "m3"))
-            readiness = evaluate_store_readiness(state, nodes=nodes, is_configured=is_configured)
+            readiness = evaluate_store_readiness(state, nodes=nodes)
         return ClusterOverview(
             health=monitor.reevaluate(facts),
             readiness=readiness,
             snapshots=facts,
-            configured_objectives=objectives_of(operator.target),
+            configured_objectives=objectives_of(state.target if state is not None else operator.target),
         )
 
     def status_screen(self, *, verbose: bool = False) -> str:

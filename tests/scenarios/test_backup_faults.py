@@ -289,22 +289,6 @@ def test_status_of_the_backups_does_not_affect_the_answer_about_etcd(
     assert StatusCommands(operator).status_screen().count("  code: ") <= 1
 
 
-@pytest.mark.parametrize(
-    ("hours", "backups", "is_assumed"), [(30, BackupState.CURRENT, True), (37, BackupState.UNSCHEDULED, False)]
-)
-def test_status_assumes_a_daily_schedule_without_the_operators_configuration(
-    operator: OperatorHarness, hours: int, backups: BackupState, is_assumed: bool
-) -> None:
-    operator.run_next_slot()
-    operator.configure(schedule=None)
-    operator.clock.advance(hours * HOUR)
-
-    status = StatusCommands(operator).status(is_configured=False)
-
-    assert (status.backups, status.is_schedule_assumed) == (backups, is_assumed)
-    assert (status.severity is Severity.OK) is is_assumed
-
-
 def test_status_explains_an_rto_that_no_drill_has_measured(operator: OperatorHarness) -> None:
     operator.configure(objectives=ObjectivesSection(rto=timedelta(minutes=15)))
 

@@ -54,8 +54,8 @@ def on_status_page(operator: OperatorHarness) -> dict[str, list[str]]:
 
 def with_only_the_store(operator: OperatorHarness) -> dict[str, list[str]]:
     """Return the warnings of `status readiness --store URL` on a machine without a configuration or node access."""
-    reading = read_store(replace(operator.target, schedule=None), operator.archive)
-    return commands_by_warning(evaluate_store_readiness(reading, is_configured=False))
+    reading = read_store(replace(operator.target, schedule=None, is_configured=False), operator.archive)
+    return commands_by_warning(evaluate_store_readiness(reading))
 
 
 def record_dry_run(operator: OperatorHarness) -> None:
@@ -164,7 +164,7 @@ def fail_dry_run(operator: OperatorHarness, *, reason: str = "nodes: ssh denied"
 
 
 def dry_run_reasons(operator: OperatorHarness) -> dict[str, str]:
-    readiness = evaluate_store_readiness(read_store(operator.target, operator.archive), is_configured=True)
+    readiness = evaluate_store_readiness(read_store(operator.target, operator.archive))
     return {reason.code: reason.summary for reason in readiness.reasons if reason.code.startswith(("nodes", "dry_run"))}
 
 

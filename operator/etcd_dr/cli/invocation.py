@@ -18,9 +18,11 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TextIO, TypeVar
 
 import click
 
+from etcd_dr.adapters.memory_files import create_memory_file
 from etcd_dr.cli.command import ProgramCall
 from etcd_dr.cli.global_options import GlobalOptions
 from etcd_dr.cli.hint_completion import HintCompleter, SpecifiedBackup, has_configuration
+from etcd_dr.cli.installed_release import InstalledRelease, find_installed_release, is_node_kubeconfig
 from etcd_dr.cli.output import (
     Document,
     LongDocument,
@@ -37,9 +39,8 @@ from etcd_dr.cli.process import STOP_WORDS, Process, read_user_input
 from etcd_dr.cli.progress import NoProgress, StoreFallbackPrinter, StoreRetryPrinter, create_progress
 from etcd_dr.config.variables import RESERVED_VARIABLES
 from etcd_dr.domain.text import escape_unprintable
-from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
+from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, UsageError
 from etcd_dr.hints import hint
-from etcd_dr.linux import memfd_create
 
 if TYPE_CHECKING:
     from etcd_dr.config.model import Config, EncryptionSection
@@ -63,6 +64,8 @@ class _InvocationCache:
 
     is_config_loaded: bool = False
     config: Config | None = None
+    release: InstalledRelease | None = None
+    release_error: ConfigError | None = None
     target: Target | None = None
     target_with_endpoints: Target | None = None
     has_run_detection: bool = False
@@ -87,10 +90,14 @@ class Invocation:
     )
     """The state of each store by cluster and store name, because a command can open its stores more than once."""
     command_name: str = ""
+    has_file_argument: bool = False
+    """Whether the command reads or writes a backup file instead of the cluster's store."""
     _cache: _InvocationCache = field(default_factory=_InvocationCache, repr=False, compare=False)
 
     def with_cluster(self, name: str) -> Invocation:
-        return replace(self, options=replace(self.options, cluster=name), _cache=_InvocationCache())
+        loaded = self._cache
+        cache = _InvocationCache(loaded.is_config_loaded, loaded.config, loaded.release, loaded.release_error)
+        return replace(self, options=replace(self.options, cluster=name), _cache=cache)
 
     @property
     def environment(self) -> Mapping[str, str]:
@@ -116,8 +123,10 @@ class Invocation:
 
     @property
     def hints(self) -> HintCompleter:
+        options = self.options.specified()
+        release = self._cache.release
         return HintCompleter(
-            self.options.specified(),
+            release.hint_options(options) if release is not None else options,
             etcdctl_flags=self._etcdctl_flags(),
             has_endpoints_variable="ETCDCTL_ENDPOINTS" in self.environment,
             flags_by_command=dict.fromkeys(_PLANNING_COMMANDS, self._cache.new_node_flags),
@@ -235,9 +244,36 @@ class Invocation:
 
     def config(self) -> Config | None:
         if not self._cache.is_config_loaded:
-            self._cache.config = self._load_config()
+            config = self._load_config()
+            self._find_release(config)
+            self._cache.config = self._cache.release.config if self._cache.release is not None else config
             self._cache.is_config_loaded = True
         return self._cache.config
+
+    @property
+    def release(self) -> InstalledRelease | None:
+        """The installed release from which `config` comes, if any."""
+        self.config()
+        return self._cache.release
+
+    @property
+    def release_error(self) -> ConfigError | None:
+        """The reason why the command could not use an installed release, if it has looked for one."""
+        self.config()
+        return self._cache.release_error
+
+    def _find_release(self, overrides: Config | None) -> None:
+        kubeconfig = self.process.admin_kubeconfig
+        if kubeconfig is None or self.has_file_argument or self.config_file or not is_node_kubeconfig(kubeconfig):
+            return
+        try:
+            release = find_installed_release(kubeconfig, self.command_name, self.options, self.environment, overrides)
+        except ConfigError as error:
+            self._cache.release_error = error
+            return
+        self._cache.release = release
+        if release is not None:
+            self.note(escape_unprintable(release.note))
 
     @property
     def config_file(self) -> Path | None:
@@ -360,7 +396,12 @@ class Invocation:
     def _resolve_target(self, options: Mapping[str, Any], environment: Mapping[str, str]) -> Target:
         from etcd_dr.config.layers import resolve_target
 
-        target = resolve_target(self.config(), options, environment)
+        release = self.release
+        if release is not None and release.selected_store is not None:
+            options = {**options, "store": release.selected_store}
+        target = resolve_target(self.config(), options, environment).replace(store_error=self.release_error)
+        if release is not None:
+            target = release.complete_target(target, signers=self.options.signer)
         if not target.describes_cluster and not target.ssh_nodes:
             target = _with_local_server(target)
         etcd = target.etcd
@@ -371,9 +412,8 @@ class Invocation:
             password = getpass.getpass(f"Password for etcd user {etcd.username}: ")
         if password is None:
             return target
-        return replace(
-            target, etcd=etcd.model_copy(update={"password_file": _create_password_file(password)}), password=None
-        )
+        password_file = create_memory_file(password.encode())  # The adapters read passwords only from files.
+        return replace(target, etcd=etcd.model_copy(update={"password_file": password_file}), password=None)
 
     def encryption(self) -> EncryptionSection:
         """Return the encryption settings needed to read a local file, without selecting a cluster."""
@@ -466,14 +506,6 @@ def _with_local_server(target: Target) -> Target:
     return target.replace(etcd=etcd, etcd_notes=(*target.etcd_notes, note))
 
 
-def _create_password_file(secret: str) -> Path:
-    """Write a password to an anonymous in-memory file, because the adapters read passwords only from files."""
-    descriptor = memfd_create("etcd-dr-password")
-    with os.fdopen(os.dup(descriptor), "w", encoding="utf-8") as file:
-        file.write(secret)
-    return Path(f"/proc/self/fd/{descriptor}")
-
-
 def confirm(
     invocation: Invocation,
     description: str,
@@ -509,13 +541,23 @@ def confirm(
         screen.write(f"That does not match the cluster name. Type {cluster} to continue, or q to quit: ")
 
 
+def _has_file_argument(parameters: Mapping[str, Any]) -> bool:
+    """A snapshot ID, unlike a path or a URL, contains no slash or dot."""
+    return parameters.get("file") is not None or not {"/", "."}.isdisjoint(str(parameters.get("snapshot") or ""))
+
+
 def pass_invocation(handler: Callable[Concatenate[Invocation, P], R]) -> Callable[P, R]:
     """Decorate a command's function, so that it receives an `Invocation` as its first argument."""
 
     @wraps(handler)
     def call_with_invocation(*args: P.args, **values: P.kwargs) -> R:
         call: ProgramCall = click.get_current_context().obj
-        invocation = Invocation(call.options, call.process, command_name=call.command.name if call.command else "")
+        invocation = Invocation(
+            call.options,
+            call.process,
+            command_name=call.command.name if call.command else "",
+            has_file_argument=_has_file_argument(click.get_current_context().params),
+        )
         with invocation.cleanup:
             try:
                 return handler(invocation, *args, **values)

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 
 
 DEFAULT_CONFIG_PATHS = (Path("etcd-dr.yaml"), Path("/etc/etcd-dr/etcd-dr.yaml"))
+ADMIN_KUBECONFIG = Path("/etc/kubernetes/admin.conf")
 STOP_GRACE_SECONDS = 1.5
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 STOP_WORDS = ("q", "quit", "stop", "n", "no")
@@ -55,7 +56,8 @@ class Process:
     """The environment variables and standard streams available to a command.
 
     `default_config_paths` are searched if no configuration file is specified. `detects_local_etcd` enables the
-    detection of an etcd member on this machine.
+    detection of an etcd member on this machine. `admin_kubeconfig` is the only kubeconfig with which a command looks
+    for the installed release.
     """
 
     environment: Mapping[str, str]
@@ -64,6 +66,7 @@ class Process:
     stderr: TextIO
     default_config_paths: tuple[Path, ...] = DEFAULT_CONFIG_PATHS
     detects_local_etcd: bool = False
+    admin_kubeconfig: Path | None = None
     error_hints: list[str] = field(default_factory=list)
     """Hints that a running command adds to any error that ends it, including a forced exit after a signal."""
 
@@ -94,7 +97,9 @@ class Process:
         sys.stdin = sys.stdin or open(0, closefd=False)  # noqa: SIM115 - stays open until exit
         sys.stdout = sys.stdout or open(1, "w", closefd=False)  # noqa: SIM115 - stays open until exit
         sys.stderr = sys.stderr or open(2, "w", closefd=False)  # noqa: SIM115 - stays open until exit
-        return cls(os.environ, sys.stdin, sys.stdout, sys.stderr, detects_local_etcd=True)
+        return cls(
+            os.environ, sys.stdin, sys.stdout, sys.stderr, detects_local_etcd=True, admin_kubeconfig=ADMIN_KUBECONFIG
+        )
 
 
 def whoami() -> str:

@@ -181,19 +181,12 @@ def readiness(invocation: Invocation) -> int:
         source = reading.catalog.newest_verified
         differences = find_differences(source, access.target, access.archive) if source is not None else ()
         running = identify_running_cluster(source, dependencies=access.toolset) if source is not None else None
-    readiness = evaluate_store_readiness(
-        reading, differences, nodes, running=running, is_configured=is_configured(invocation, access.cluster)
-    )
+    readiness = evaluate_store_readiness(reading, differences, nodes, running=running)
 
     if source is not None and source.is_encrypted:
         invocation.add_identity_to_hints()
     invocation.print_result(ReadinessDocument.of(readiness), _readiness_page(invocation, readiness))
     return readiness.verdict.exit_status
-
-
-def is_configured(invocation: Invocation, cluster_name: str) -> bool:
-    config = invocation.config()
-    return config is not None and any(cluster.name == cluster_name for cluster in config.clusters)
 
 
 def evaluate_store_readiness(
@@ -202,7 +195,6 @@ def evaluate_store_readiness(
     nodes: tuple[NodeAccess, ...] = (),
     *,
     running: RunningCluster | None = None,
-    is_configured: bool = True,
 ) -> Readiness:
     target = reading.target
     now = reading.now
@@ -218,7 +210,7 @@ def evaluate_store_readiness(
         policy=target.retention.policy,
         settings=readiness_settings(target, now=now),
         running=running,
-        is_configured=is_configured,
+        is_configured=target.is_configured,
     )
     return evaluate_readiness(facts)
 

@@ -17,7 +17,7 @@ from etcd_dr.cli.health import LOG_DEADLINE_SECONDS, add_causes_from_logs, compl
 from etcd_dr.cli.health_output import complete_finding_hints
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.process import cancel_on_signals
-from etcd_dr.cli.readiness import evaluate_store_readiness, is_configured
+from etcd_dr.cli.readiness import evaluate_store_readiness
 from etcd_dr.cli.snapshot_facts import open_snapshot_facts_reader
 from etcd_dr.cli.status_recovery import find_recovery
 from etcd_dr.concurrency import DaemonThreadPool, run_all
@@ -107,7 +107,7 @@ def _collect_status(selected: _SelectedCluster, context: Context) -> ClusterOver
             health=complete_report_hints(selected.invocation, report),
             readiness=_complete_readiness_hints(selected.invocation, readiness.result()),
             snapshots=reading.facts,
-            configured_objectives=objectives_of(target),
+            configured_objectives=objectives_of(reading.state.target if reading.state is not None else target),
             recovery=recovery.result(),
         )
     context.raise_if_cancelled()
@@ -173,10 +173,9 @@ def _check_readiness(
     if state is None or archive is None:
         now = context.clock.now()
         return evaluate_readiness(ReadinessFacts(cluster=reading.cluster, now=now, store_failure=reading.facts.failure))
-    has_settings = is_configured(selected.invocation, reading.cluster)
     source = state.catalog.newest_verified
     if source is None:
-        return evaluate_store_readiness(state, is_configured=has_settings)
+        return evaluate_store_readiness(state)
     if source.is_encrypted:
         selected.invocation.add_identity_to_hints()
 
@@ -189,9 +188,7 @@ def _check_readiness(
             observation = monitor.last_round.observation
             toolset = ConfiguredToolset(_without_failed_endpoints(selected.target, observation), context, archive)
             running = identify_observed_cluster(source, observation, dependencies=toolset)
-        return evaluate_store_readiness(
-            state, differences.result(), nodes.result(), running=running, is_configured=has_settings
-        )
+        return evaluate_store_readiness(state, differences.result(), nodes.result(), running=running)
 
 
 def _without_failed_endpoints(target: Target, observation: Observation) -> Target:

@@ -32,6 +32,8 @@ _BACKUP_ANSWERS = {
     BackupState.CURRENT: "backups are current",
     BackupState.OVERDUE: "backups are overdue",
     BackupState.UNSCHEDULED: "backups are not scheduled",
+    BackupState.STOPPED: "backups have stopped",
+    BackupState.MOVED: "backups have moved to another store",
     BackupState.UNSIGNED: "new backups are unsigned",
     BackupState.MISSING: "there is no backup",
     BackupState.UNKNOWN: "backup age is unknown",
@@ -129,7 +131,10 @@ def _answers(status: ClusterOverview) -> Iterator[str]:
         yield "etcd has no fault tolerance"
     else:
         yield _ETCD_ANSWERS[status.etcd]
-    yield _BACKUP_ANSWERS[status.backups]
+    if status.backups is BackupState.UNKNOWN and status.is_schedule_unknown:
+        yield "the backup schedule is unknown"
+    else:
+        yield _BACKUP_ANSWERS[status.backups]
     yield _RECOVERY_ANSWERS[status.readiness.verdict]
     # This objective can determine the severity although none of the three answers explains it.
     rto = status.readiness.rto
@@ -171,6 +176,8 @@ def _urgent_problems(problems: Sequence[Problem], status: ClusterOverview) -> li
         return faults
     # This is only a note, so that an upgrade does not change the exit status.
     unsigned = [problem for problem in problems if problem.cause.code == "signature.not_asked"]
+    if status.is_schedule_unknown:  # This note determines the exit status.
+        warnings = [*(problem for problem in problems if problem.cause.code == "schedule.none"), *warnings]
     if warnings:
         return [*warnings[: _MAX_WARNINGS_THAT_CAN_WAIT - len(unsigned)], *unsigned]
     # No other note affects the exit status.

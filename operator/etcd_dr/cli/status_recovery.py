@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
-from etcd_dr.cli.hint_completion import add_cluster_option
+from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.recovery.session_setup import default_state_dir
 from etcd_dr.config.target import Target
@@ -28,13 +28,17 @@ def find_recovery(
     """Return the cluster's unfinished recovery. `archive` is None if no store can be read."""
     state_dir = _state_dir(invocation, target)
     known_name = archive.cluster if archive is not None else target.name
-    for cluster in [known_name] if known_name else _local_clusters(state_dir):
+    # A recovery does not use the installed release, so it may have been started under another name, or without a store.
+    other_names = _local_clusters(state_dir) if not known_name or invocation.release is not None else []
+    for cluster in dict.fromkeys(filter(None, [known_name, *other_names])):
+        is_known = cluster == known_name
         local = recovery_journal(None, cluster, state_dir=state_dir) if state_dir is not None else None
-        if recovery := find_unfinished_recovery(local, archive, now=context.clock.now()):
-            next_step = _next_step(invocation, recovery)
-            if not known_name:
-                next_step = add_cluster_option(next_step, cluster)
-            if target.store is None:
+        if recovery := find_unfinished_recovery(local, archive if is_known else None, now=context.clock.now()):
+            hints = invocation.hints
+            if not is_known:
+                hints = replace(hints, global_options={**invocation.options.specified(), "cluster": cluster})
+            next_step = _next_step(hints, recovery)
+            if target.store is None or not is_known:
                 next_step = hint(
                     next_step, "Add the --store and --identity options that the recovery was started with."
                 )
@@ -58,12 +62,12 @@ def _local_clusters(state_dir: Path | None) -> list[str]:
     return sorted(filter(is_cluster_name, names))
 
 
-def _next_step(invocation: Invocation, recovery: UnfinishedRecovery) -> str:
+def _next_step(hints: HintCompleter, recovery: UnfinishedRecovery) -> str:
     progress = recovery.progress
     next_step = progress.next_step
     if progress.state in _ACTIVE_STATES:  # A process that was killed leaves no entry.
         stopped = replace(progress, state=MonitoredRecoveryState.STOPPED)
         next_step = hint(next_step, "If its process is no longer running, continue as follows.", stopped.next_step)
     flags = ["--no-store-writes"] if recovery.is_local else []
-    hints = replace(invocation.hints, flags_by_command=dict.fromkeys(("recover resume", "recover abort"), flags))
+    hints = replace(hints, flags_by_command=dict.fromkeys(("recover resume", "recover abort"), flags))
     return hints.complete(next_step)

@@ -47,7 +47,7 @@ def missing_credentials_error(
     Returns None for a store that the Helm values do not define, such as one that is specified by URL.
     """
     secret = secrets.stores.get(store.name)
-    if secret is None or not secret.name or secret.kind != store.kind or _has_credentials(store, environment):
+    if secret is None or not secret.name or secret.kind != store.kind or has_credentials(store, environment):
         return None
     steps = _credential_steps(store, secret, secrets)
     if secret.ca_source and dict(store.settings)["ca_file"] is None:
@@ -62,7 +62,7 @@ def missing_credentials_error(
     )
 
 
-def _has_credentials(store: StoreSection, environment: Mapping[str, str]) -> bool:
+def has_credentials(store: StoreSection, environment: Mapping[str, str]) -> bool:
     settings = store.settings
     if isinstance(settings, BucketSection) and settings.credential_paths:
         return True

@@ -116,7 +116,7 @@ def read_chart_values(
     store_secrets = {}
     for store_name, kind, settings in _bucket_stores(config):
         store_secrets[store_name] = _find_store_secret(values, store_name, kind, settings)
-        _add_pod_defaults(kind, settings, pod_environment, environment)
+        add_pod_defaults(kind, settings, pod_environment, environment)
         _drop_mounted_files(settings, CREDENTIAL_ASSIGNMENTS[kind])
         if _store_entry(values, store_name):
             _drop_mounted_files(settings, ("ca_file",))
@@ -156,7 +156,7 @@ def _bucket_stores(config: Mapping[str, Any]) -> Iterator[tuple[str, str, dict[s
                 yield str(_mapping(store).get("name")), kind, settings
 
 
-def _add_pod_defaults(
+def add_pod_defaults(
     kind: str, settings: dict[str, Any], pod_environment: Mapping[str, str], environment: Mapping[str, str]
 ) -> None:
     """Add the settings that a store takes from the pod's variables, unless this machine sets those variables."""

@@ -102,7 +102,7 @@ def resolve_target(config: Config | None, options: SpecifiedOptions, environment
     pods = {} if talos else _read_pods_variables(environment)
     pods |= {key: options[option] for option, key in _PODS_OPTIONS.items() if option in options}
 
-    target = Target(name=name)
+    target = Target(name=name, is_configured=False)
     if config is not None:
         is_self_contained = bool("store" in options or "endpoints" in flags or flags.get("discovery_srv") or talos)
         if "statefulset" in pods:
@@ -201,7 +201,7 @@ def _select_cluster_by_statefulset(config: Config, name: str | None, statefulset
 
 def _build_cluster_target(config: Config, cluster: ClusterSection) -> Target:
     target = _build_base_target(config, name=cluster.name, store=config.store_of(cluster)).replace(
-        **_shared_fields(cluster)
+        is_configured=True, **_shared_fields(cluster)
     )
     copies = (ClusterStore(config.store(copy.store), copy.retention or cluster.retention) for copy in cluster.copies)
     target = _attach_statefulset(target.replace(copies=tuple(copies)))
@@ -216,6 +216,7 @@ def _build_cluster_target(config: Config, cluster: ClusterSection) -> Target:
 def _build_base_target(config: Config, *, name: str | None, store: StoreSection | None) -> Target:
     target = Target(name=name, store=store, upload_grace=config.operator.upload_grace, **_shared_fields(config))
     return target.replace(
+        is_configured=False,
         chart_secrets=config.chart_secrets,
         default_signing_key=default_signing_key(config),
         signing_secret=config.signing_secret,

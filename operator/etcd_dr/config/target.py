@@ -79,6 +79,8 @@ class Target:
     """
 
     name: str | None = None
+    is_configured: bool = True
+    """Whether a configuration describes the cluster. If not, the settings that its operator has recorded apply."""
     etcd: EtcdSection | None = None
     discovery: SrvDiscovery | None = None
     """The DNS discovery settings. The lookup is deferred until a command connects to the members."""
@@ -92,6 +94,10 @@ class Target:
 
     It is set if the store name is ambiguous, or if the store's credentials exist only in a Kubernetes Secret.
     """
+    store_error: ConfigError | None = None
+    """The reason why `store` is None although the installed release may have a store."""
+    idle_deployment: str = ""
+    """The NAMESPACE/NAME of the installed release's Deployment, if it has no ready pod."""
     copies: tuple[ClusterStore, ...] = ()
     """The stores that hold copies of `store`. It is empty if the user selected a single store with `--store`."""
     unselected_stores: tuple[ClusterStore, ...] = ()
@@ -133,6 +139,8 @@ class Target:
     """The inspection results, if `control_plane` was detected instead of configured."""
     lost_endpoints: tuple[str, ...] = ()
     """The endpoints in `etcd` whose machines a recovery replaces."""
+    lost_nodes: tuple[str, ...] = ()
+    """The nodes in `control_plane` that are permanently lost. A snapshot collects no files from them."""
     local_setup: NodeSetup | None = None
     """The etcd setup on this machine, if the machine was detected to be one of the cluster's nodes."""
     chart_secrets: ChartSecrets | None = None
@@ -273,6 +281,8 @@ class Target:
         )
 
     def require_store(self) -> StoreSection:
+        if self.store is None and self.store_error is not None:
+            raise self.store_error
         return _require(
             self.store,
             "no store is configured",

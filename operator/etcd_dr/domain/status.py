@@ -53,6 +53,10 @@ class BackupState(StrEnum):
     """The newest verified snapshot is older than the schedule allows, or the RPO is missed."""
     UNSCHEDULED = "unscheduled"
     """A verified snapshot exists, but no schedule is configured."""
+    STOPPED = "stopped"
+    """The newest verified snapshot is not overdue yet, but no operator is taking the next one."""
+    MOVED = "moved"
+    """The cluster's backups continue in another store."""
     UNSIGNED = "unsigned"
     """The newest snapshot is unsigned, unlike earlier snapshots, so a restore with the key does not use it."""
     MISSING = "missing"
@@ -149,6 +153,8 @@ class ClusterOverview:
         readiness = self.readiness
         if readiness.source is None:
             return BackupState.MISSING if readiness.verdict is ReadinessVerdict.NO else BackupState.UNKNOWN
+        if (move := self.snapshots.catalog.move) is not None:
+            return BackupState.MOVED if move.is_trusted else BackupState.UNKNOWN
         if readiness.source.signature.signing is UncheckedSigning.STOPPED:
             return BackupState.UNSIGNED
         if readiness.rpo is None:
@@ -160,11 +166,22 @@ class ClusterOverview:
             return BackupState.UNSCHEDULED
         if _has_problem(self.health.findings, "snapshot.stale") or readiness.rpo.status is ObjectiveStatus.BROKEN:
             return BackupState.OVERDUE
-        return BackupState.CURRENT
+        if _has_problem(self.health.findings, "operator.absent"):
+            return BackupState.STOPPED
+        return BackupState.UNKNOWN if self.is_schedule_unknown else BackupState.CURRENT
+
+    @property
+    def is_schedule_unknown(self) -> bool:
+        """Whether the snapshots have a schedule that is neither configured here nor recorded in the store."""
+        return not self.snapshots.uses_external_backups and self._has_schedule_note
 
     @property
     def is_schedule_assumed(self) -> bool:
-        """Whether the snapshots have a schedule that is not known here, so that a daily schedule is assumed."""
+        """Whether another tool has saved too few backups to infer its schedule, so that a daily one is assumed."""
+        return self.snapshots.uses_external_backups and self._has_schedule_note
+
+    @property
+    def _has_schedule_note(self) -> bool:
         return any(reason.code == "schedule.none" and reason.severity is Severity.INFO for reason in self.reasons)
 
     @property

@@ -54,6 +54,7 @@ from etcd_dr.ports.operator import LeadershipMode, Term
 from etcd_dr.wiring.platforms import platform_wiring
 from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, SnapshotHooks
 from etcd_dr.workflows.snapshots.drill import DrillOutcome
+from etcd_dr.workflows.snapshots.operator_settings import operator_settings
 from etcd_dr.workflows.snapshots.retention_settings import configured_retention
 from etcd_dr.workflows.snapshots.slots import BusySlot, ClaimedSlot, SlotArbiter
 from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
@@ -355,6 +356,7 @@ class SnapshotRunner:
             labels={**scope.target.labels, **origin.labels},
             fencing=term.fencing,
             retention=configured_retention(scope.target, by_operator_at=scope.now()),
+            operator=operator_settings(scope.target, at=scope.now()),
             platform=platform_wiring(scope.target.platform).snapshot_api,
         )
         # The manifest must not confirm a change log that is still waiting for a store that has failed.

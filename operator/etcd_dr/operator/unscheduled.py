@@ -4,17 +4,22 @@
 - After the cluster has gone back to an earlier revision, it could otherwise catch up and compact the evidence before a
   snapshot records the fork.
 - After a trial recovery on other machines, the trial's data would otherwise pass for the newest.
+- After the schedule has become slower, commands that have only the store would otherwise report overdue backups.
 """
 
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable
+from datetime import datetime
 
 from etcd_dr.domain.cluster import Member
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.recorded_intent import recorded_operator
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.operator.logs import log_failure
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.snapshots import SnapshotRunner, SnapshotRunOrigin
+from etcd_dr.workflows.snapshots.operator_settings import recorded_schedule
 
 _ORIGIN = SnapshotRunOrigin("cluster-changed")
 _RETRY_SECONDS = 300.0
@@ -70,7 +75,18 @@ class UnscheduledSnapshots:
             return "fork" if 2 * revision > newest.summary.revision else None
         live = _membership(self._scope.members)
         stored = _membership(newest.manifest.members)
-        return live if live and stored and live != stored else None
+        return live if live and stored and live != stored else self._find_dropped_slot(catalog)
+
+    def _find_dropped_slot(self, catalog: Catalog) -> datetime | None:
+        """Return the slot that is due by the recorded schedule, but not by the configured one."""
+        settings = recorded_operator(catalog)
+        recorded = recorded_schedule(settings)
+        configured = self._scope.target.schedule
+        if settings is None or recorded is None:
+            return None
+        slot = recorded.for_cluster(catalog.cluster).next_after(settings.at)
+        is_dropped = configured is None or configured.for_cluster(catalog.cluster).next_after(settings.at) > slot
+        return slot if is_dropped and slot <= self._scope.now() else None
 
 
 def _membership(members: Iterable[Member]) -> frozenset[Hashable]:

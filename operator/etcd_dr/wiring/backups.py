@@ -35,6 +35,8 @@ def node_file_source(
             subject="control_plane_files",
             next_step="Describe the nodes in the control_plane section, or remove control_plane_files.node_files.",
         )
+    nodes = tuple(node for node in target.control_plane.nodes if node.name not in target.lost_nodes)
+    target = target.replace(control_plane=target.control_plane.model_copy(update={"nodes": nodes}))
     paths = target.control_plane_files.node_files
     return NodeControlPlaneFileSource(
         partial(open_control_plane, target, context), paths=paths, optional=optional, search=search

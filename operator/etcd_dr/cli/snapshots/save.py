@@ -97,6 +97,7 @@ class SnapshotSaveOptions:
     label: tuple[str, ...]
     overwrite: bool
     accept_new_cluster_id: bool
+    accept_member_count: bool
     disaster_copy: bool
     no_copy: bool
 
@@ -152,6 +153,12 @@ class _SaveResult:
     "current data as correct, so the option is needed only once.",
 )
 @click.option(
+    "--accept-member-count",
+    is_flag=True,
+    help="Record the current number of voting members as the intended size. This clears the warning about a cluster "
+    "that has shrunk.",
+)
+@click.option(
     "--from-data-dir",
     "disaster_copy",
     is_flag=True,
@@ -185,6 +192,12 @@ def save(invocation: Invocation, options: SnapshotSaveOptions) -> int:
       # Save a snapshot to a local file
       etcd-dr snapshot save backup.db
     """
+    if options.accept_member_count and (options.file is not None or options.disaster_copy):
+        raise UsageError(
+            "the intended size is recorded only in a snapshot that a running member sends to the store",
+            subject="--accept-member-count",
+            next_step="Remove the file name and --from-data-dir.",
+        )
     labels = parse_labels(options.label)
     save_to = partial(_save_disaster_copy if options.disaster_copy else _save_snapshot, invocation, options, labels)
     suppressed_events = () if options.disaster_copy else _EVENTS_SHOWN_IN_RESULT
@@ -264,6 +277,7 @@ def _save_snapshot(
         accept_new_cluster_id=options.accept_new_cluster_id,
         platform=platform_wiring(target.platform).snapshot_api,
         retention=configured_retention(target),
+        accept_member_count=options.accept_member_count,
     )
     ports = ConfiguredToolset(target, context, access.archive)
     outcome = take_snapshot(request, dependencies=ports)

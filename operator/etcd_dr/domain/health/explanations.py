@@ -106,6 +106,12 @@ EXPLANATIONS = (
         ("quorum.no_tolerance",),
         only_if=_has_inactive_voter,
     ),
+    Explanation(
+        ("members.fewer",),
+        Scope.CLUSTER,
+        ("quorum.no_tolerance", "quorum.even_voters"),
+        only_if=lambda finding: finding.code == "quorum.even_voters" or not _has_inactive_voter(finding),
+    ),
     Explanation(("statefulset.missing",), Scope.CLUSTER, _UNREACHABLE, only_if=_has_no_diagnosis),
     Explanation(("access.local_fault", "statefulset.missing"), Scope.CLUSTER, ("quorum.unknown",)),
     # Separate clusters
@@ -120,12 +126,15 @@ EXPLANATIONS = (
     Explanation(
         ("store.unreachable",), Scope.CLUSTER, ("snapshot.failing", "store.lifecycle_unknown", "store.versions_unknown")
     ),
+    Explanation(("store.moved",), Scope.CLUSTER, ("schedule.none",)),
     Explanation(("store.marker_damaged",), Scope.CLUSTER, ("snapshot.failing",)),
     Explanation(("snapshot.damaged_newest",), Scope.CLUSTER, ("snapshot.newest_damaged",)),
 )
 """If several rows explain a finding, the first row wins."""
 
-RESTATED_CODES = frozenset({"quorum.lost", "store.unreachable", "data.mass_deletion", "drill.failed", "drill.stale"})
+RESTATED_CODES = frozenset(
+    {"quorum.lost", "store.unreachable", "data.mass_deletion", "drill.failed", "drill.stale", "members.fewer"}
+)
 """Codes under which a health check and the readiness rules report the same problem in different words."""
 
 _LATENCY_CODES = ("disk.slow_commit", "disk.slow_fsync", "member.slow")

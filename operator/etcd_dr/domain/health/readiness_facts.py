@@ -32,7 +32,7 @@ class ReadinessFacts:
     - `policy` is None if the retention forecast, which is slow, should be skipped.
     - `node_access` is empty if the nodes are unknown. It is None in the operator, which does not run restores.
     - `running` is None if the running cluster could not be identified.
-    - `is_configured` is false if no configuration describes the cluster, so that its schedule is unknown.
+    - `is_configured` is false if no configuration describes the cluster, so that only a recorded schedule is known.
     """
 
     cluster: str

@@ -64,6 +64,10 @@ class SnapshotFacts:
     """The operator's view of each store, which is more detailed than `catalog.stores`."""
     monitored_since: datetime | None = None
     """The time at which the operator started to monitor `stores`."""
+    checks_operator: bool = False
+    """Whether to look for signs of a stopped operator. It is false in the operator itself."""
+    idle_deployment: str = ""
+    """The NAMESPACE/NAME of the operator's Deployment, if it is known to have no ready pod."""
     has_baseline_data: bool = False
     """Whether the running cluster is known to have the writes of `baseline`."""
 

@@ -24,6 +24,7 @@ from etcd_dr.domain.records import StoredRecord, share_if_equal
 from etcd_dr.domain.sealed import SealableRecord
 from etcd_dr.domain.sealed import StageFacts as StageFacts  # noqa: PLC0414 - part of this module's interface
 from etcd_dr.domain.snapshots.ancestry import Ancestry, StoredSnapshotId, validate_year
+from etcd_dr.domain.snapshots.intent import IntendedSize, OperatorSettings
 from etcd_dr.domain.snapshots.retention_record import StoreRetention
 from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
 from etcd_dr.domain.usage import StoredUsage
@@ -367,6 +368,10 @@ class Manifest(SealableRecord):
         default=(), exclude_if=lambda value: not value
     )
     """The retention settings of the cluster's stores, starting with the main store. Empty if they are unknown."""
+    operator: OperatorSettings | None = Field(default=None, exclude_if=lambda value: value is None)
+    """The settings of the operator that last took a snapshot, or None if they are unknown."""
+    intended_size: IntendedSize | None = Field(default=None, exclude_if=lambda value: value is None)
+    """The size that the cluster should have, or None if it is unknown."""
     verifications_at_commit: Mapping[str, dict[str, Any]] = Field(default_factory=dict, alias="proofs_at_commit")
     """Copies of the verification results that were written before the manifest, keyed by object name.
 

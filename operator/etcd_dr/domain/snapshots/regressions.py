@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from datetime import UTC, timedelta
+from datetime import timedelta
 
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.platforms import platform_of_source
@@ -15,8 +15,6 @@ from etcd_dr.domain.text import format_count, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
 _BASELINE_PERIOD = timedelta(days=30)
-_REPLACEMENT_GRACE_PERIOD = timedelta(hours=1)
-"""How long a member can be missing before it is reported. This allows time to replace a member."""
 _MAX_NAMES = 3
 _DIGITS = re.compile(r"\d+")  # The names of kubelet certificates contain a date.
 
@@ -37,7 +35,6 @@ def find_regressions(snapshots: Sequence[Snapshot]) -> Iterator[Finding]:
     recent = snapshots[first:]
     yield from _check_alarms(newest.manifest)
     yield from _check_control_plane_files(recent, newest)
-    yield from _check_fault_tolerance(recent, newest)
     yield from _check_authentication(recent[0].manifest, newest.manifest)
     yield from _check_encryption(recent)
 
@@ -126,31 +123,6 @@ def _control_plane_files_by_path(manifest: Manifest) -> dict[str, str]:
 
 def _normalize_path(name: str) -> str:
     return _DIGITS.sub("0", name.partition("/")[2])
-
-
-def _check_fault_tolerance(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[Finding]:
-    until = newest.taken_at - _REPLACEMENT_GRACE_PERIOD
-    settled = next(
-        (snapshot for snapshot in reversed(recent) if snapshot.taken_at <= until and _is_comparable(snapshot)), newest
-    )
-    baseline_voters = _count_voters(recent[0].manifest)
-    settled_voters = _count_voters(settled.manifest)
-    voters = _count_voters(newest.manifest)
-    if baseline_voters >= 3 and settled_voters < 3 and 0 < voters < 3:
-        yield Finding(
-            "members.fewer",
-            Severity.INFO,
-            f"the cluster has only {format_count(voters, 'voting member')} (it had {baseline_voters} on "
-            f"{recent[0].taken_at.astimezone(UTC):%Y-%m-%d}). It will lose quorum if one member fails",
-            hint(
-                "If this was not intended, add the missing members again. To see the steps, run:",
-                ShellCommand("etcd-dr recover assess"),
-            ),
-        )
-
-
-def _count_voters(manifest: Manifest) -> int:
-    return sum(not member.is_learner for member in manifest.topology)
 
 
 def _check_authentication(before: Manifest, newest: Manifest) -> Iterator[Finding]:

@@ -81,11 +81,14 @@ class KubeadmWiring(ShellWiring):
         return KubeadmChecks()
 
     def target_for_plan(self, session: RecoverySession, plan: Plan) -> Target:
+        from etcd_dr.domain.recovery.assessment import UserDeclaration
         from etcd_dr.wiring.kubeadm.new_members import with_new_members
         from etcd_dr.wiring.kubeadm.renewed_certificate import with_renewed_certificate
         from etcd_dr.workflows.kubeadm.inherited_files import with_inherited_files
 
-        target = session.target
+        lost = [name for name, declaration in plan.statements.items() if declaration is UserDeclaration.LOST]
+        lost += [member.node for member in plan.facts.members if member.name in lost]  # The two names can differ.
+        target = session.target.replace(lost_nodes=(*session.target.lost_nodes, *lost))
         if session.stores is not None and session.takes_snapshot(plan):
             target = with_inherited_files(target, session.stores)
         target = with_renewed_certificate(target, plan, session.control_plane)

@@ -34,6 +34,7 @@ from etcd_dr.workflows.readiness.signing_advice import signing_advice
 from etcd_dr.workflows.readiness.store_checks import raise_if_log_unreadable
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.lifecycle import check_lifecycle
+from etcd_dr.workflows.snapshots.operator_settings import with_recorded_settings
 
 _MAX_MISSED_REFRESHES = 4  # The catalog is considered stale after this many missed refreshes.
 _MIN_STALE_AGE = timedelta(minutes=2)  # Allows time for a refresh to finish, even if the interval is short.
@@ -53,6 +54,7 @@ def schedule_interval(target: Target, *, now: datetime) -> timedelta | None:
 class ClusterStoreState:
     """A cluster's configuration and the state of its store at one point in time.
 
+    If no configuration describes the cluster, `target` has the settings that its operator has recorded.
     `ledger` is set only for external backups. `changes` is None if there is no change log and recording is disabled.
     """
 
@@ -128,6 +130,8 @@ class ClusterStoreState:
             changes=self.changes,
             can_enable_change_log=can_enable_recording(self.target),
             signing_advice=signing_advice(self.target),
+            checks_operator=True,
+            idle_deployment=self.target.idle_deployment,
         )
 
 
@@ -137,6 +141,7 @@ def is_main_store_readable(catalog: Catalog) -> bool:
 
 def read_store(target: Target, archive: Archive, *, with_recoveries: bool = False) -> ClusterStoreState:
     catalog = read_catalog(archive, with_recoveries=with_recoveries, checks_access=True)
+    target = with_recorded_settings(target, catalog)
     marker, failure = try_read_marker(archive) if is_main_store_readable(catalog) else (None, None)
     if archive.copies or marker is not None:
         marker = read_combined_marker(archive)

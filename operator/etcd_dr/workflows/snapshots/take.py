@@ -42,9 +42,11 @@ from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.snapshots.ancestry import Relation
 from etcd_dr.domain.snapshots.clones import CLONE_HINT, describe_clone, describe_move
 from etcd_dr.domain.snapshots.data_age import describe_older_data
+from etcd_dr.domain.snapshots.intent import OperatorSettings
 from etcd_dr.domain.snapshots.key_files import find_key_file_problem
 from etcd_dr.domain.snapshots.manifest import ControlPlaneFilesFacts, KeyFileTrial, Manifest, SourceFacts
 from etcd_dr.domain.snapshots.member_choice import MemberChoice, RankedMember, choose_member, no_candidate_error
+from etcd_dr.domain.snapshots.recorded_intent import with_intent
 from etcd_dr.domain.snapshots.retention_record import StoreRetention
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification, VerificationResult
@@ -133,7 +135,7 @@ class TakeSnapshotRequest:
     default. If the endpoints belong to different clusters, `endpoint` or `cluster_id` selects the cluster, and the
     default is the cluster that the store belongs to.
     `accept_new_cluster_id` also accepts the cluster's data as its wanted history,
-    unless `is_data_chosen` is false.
+    unless `is_data_chosen` is false. `accept_member_count` makes the current size of the cluster its intended size.
     """
 
     reason: str
@@ -146,6 +148,8 @@ class TakeSnapshotRequest:
     platform: str = "etcd"
     is_data_chosen: bool = True
     retention: tuple[StoreRetention, ...] = ()
+    operator: OperatorSettings | None = None
+    accept_member_count: bool = False
 
     @property
     def confirms_data(self) -> bool:
@@ -561,7 +565,10 @@ class _SnapshotRun:
         is_unintended = ancestry.fork is not None and ancestry.fork.cause.is_unintended and not manifest.is_confirmed
         has_diverged = is_unintended and ancestry.relation is Relation.FORKS
         manifest = manifest.replace(ancestry=ancestry, diverges_from=ancestry.parent if has_diverged else None)
-        return with_retention_facts(manifest, self.predecessors.catalog, self.request.retention)
+        request = self.request
+        catalog = self.predecessors.catalog
+        manifest = with_intent(manifest, catalog, operator=request.operator, accepts_size=request.accept_member_count)
+        return with_retention_facts(manifest, catalog, request.retention)
 
     def _with_current_at(self, manifest: Manifest) -> Manifest:
         if self.confirmed_at is None:

@@ -10,7 +10,6 @@ from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.snapshots.manifest import (
     MissingControlPlaneFile,
     StageFacts,
-    TopologyMember,
 )
 from etcd_dr.domain.snapshots.regressions import find_regressions
 from etcd_dr.domain.snapshots.snapshot import Snapshot
@@ -27,11 +26,6 @@ FIRST, SECOND, THIRD, FOURTH = (snapshot(time) for time in TIMES)
 
 def with_files(original: Snapshot, *names: str) -> Snapshot:
     return with_manifest(original, control_plane_files=control_plane_files_facts(*names))
-
-
-def with_voters(original: Snapshot, count: int) -> Snapshot:
-    members = tuple(TopologyMember(id=f"{n}", name=f"m{n}", peer_urls=(), client_urls=()) for n in range(count))
-    return with_manifest(original, topology=members)
 
 
 def with_database(original: Snapshot, **fields: object) -> Snapshot:
@@ -75,23 +69,6 @@ def test_ignores_an_unreadable_file_because_it_has_its_own_finding() -> None:
     assert (
         regression_codes(with_files(FIRST, CA_KEY, SA_KEY), with_manifest(SECOND, control_plane_files=incomplete)) == []
     )
-
-
-@pytest.mark.parametrize(
-    ("voter_counts", "codes"),
-    [
-        pytest.param([3, 1, 1], ["members.fewer"], id="one member remains"),
-        pytest.param([3, 2, 2], ["members.fewer"], id="two members remain"),
-        pytest.param([5, 3, 3], [], id="scaled down"),
-        pytest.param([3, 3, 2], [], id="a member is being replaced"),
-        pytest.param([1, 1, 1], [], id="always one member"),
-        pytest.param([3, 0, 0], [], id="members are unknown"),
-    ],
-)
-def test_reports_a_lasting_drop_below_three_voters(voter_counts: list[int], codes: list[str]) -> None:
-    snapshots = map(with_voters, [FIRST, SECOND, THIRD], voter_counts)
-
-    assert regression_codes(*snapshots) == codes
 
 
 def test_reports_that_authentication_was_disabled() -> None:

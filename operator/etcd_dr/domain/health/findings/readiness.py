@@ -19,7 +19,7 @@ from datetime import timedelta
 from etcd_dr.domain.clock_skew import format_time_ago, is_in_future, time_since
 from etcd_dr.domain.copies.lag import MAX_COPY_LAG
 from etcd_dr.domain.findings import Finding, FindingCode, Severity
-from etcd_dr.domain.health.findings import copies, member_files, recipients, rule, store
+from etcd_dr.domain.health.findings import copies, intent, member_files, recipients, rule, store
 from etcd_dr.domain.health.findings.rule import Rule, RuleMatch
 from etcd_dr.domain.health.readiness_facts import ReadinessFacts
 from etcd_dr.domain.members.quorum import QuorumVerdict
@@ -30,11 +30,13 @@ from etcd_dr.domain.readiness.redundancy import SnapshotPresence, evaluate_redun
 from etcd_dr.domain.retention.policy import forecast_retention
 from etcd_dr.domain.signatures import SignatureStatus
 from etcd_dr.domain.snapshots.clones import CLONE_HINT, RIVAL_HINT, describe_clone, describe_rivals
+from etcd_dr.domain.snapshots.control_plane_files import LOCAL
 from etcd_dr.domain.snapshots.deletion_advice import restore_hint
 from etcd_dr.domain.snapshots.evaluation import evaluate_drills, evaluate_newest, with_external_hint
 from etcd_dr.domain.snapshots.keys import needed_keys, unavailable_next_recipients
-from etcd_dr.domain.snapshots.manifest import recipients_of
+from etcd_dr.domain.snapshots.manifest import MissingControlPlaneFile, recipients_of
 from etcd_dr.domain.snapshots.mass_deletion import describe_deletion, drop_between_snapshots
+from etcd_dr.domain.snapshots.recorded_intent import recorded_operator
 from etcd_dr.domain.snapshots.regressions import find_history_break, find_regressions
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import FailedDryRun, PassedDryRun, VerificationLevel
@@ -263,8 +265,8 @@ def deleted_keys(facts: ReadinessFacts) -> Iterator[RuleMatch]:
     FindingCode(
         "schedule.none",
         "warning, info",
-        "No snapshot schedule is configured. The severity is `info` for external backups, and if there is no "
-        "configuration file but a scheduled snapshot was taken in the last 36 hours.",
+        "No snapshot schedule is configured. The severity is `info` for external backups, and if a scheduled "
+        "snapshot was taken in the last 36 hours by an earlier release, which did not record its schedule.",
         "Add a schedule, or specify the operator's configuration with `--config FILE`.",
     )
 )
@@ -282,8 +284,8 @@ def no_schedule(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]:
         )
     elif _has_unknown_schedule(facts):
         yield RuleMatch(
-            "the operator takes snapshots on a schedule that is not configured here, so a daily schedule is assumed",
-            "To use the actual schedule, specify the operator's configuration or Helm values with --config FILE.",
+            "the operator has not recorded its schedule, so it is unknown whether the backups are current",
+            "Upgrade the operator, or specify its configuration or Helm values with --config FILE.",
             severity=Severity.INFO,
         )
     elif not is_external:
@@ -297,7 +299,9 @@ def no_schedule(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]:
 
 
 def _has_unknown_schedule(facts: ReadinessFacts) -> bool:
-    return not facts.is_configured and any(
+    if facts.is_configured or ((settings := recorded_operator(facts.catalog)) is not None and settings.cron is None):
+        return False
+    return any(
         snapshot.is_verified
         and snapshot.summary.reason == "scheduled"
         and facts.now - snapshot.taken_at < _MAX_AGE_OF_UNKNOWN_SCHEDULE
@@ -655,12 +659,7 @@ def stored_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]
         summary = f"control-plane files that a recovery requires are missing from the snapshot: {names}{more}"
         yield RuleMatch(
             summary,
-            hint(
-                escape_unprintable(
-                    f"Fix the cause ({control_plane_files.missing[0].reason}), then take a new snapshot:"
-                ),
-                ShellCommand("etcd-dr snapshot save"),
-            ),
+            _missing_files_hint(source, control_plane_files.missing[0]),
             code="companions.missing",
         )
     elif control_plane_files is None and facts.settings.keeps_control_plane_files:
@@ -679,6 +678,17 @@ def stored_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]
             else "Store them with each snapshot. See `etcd-dr docs back-up-companion-files`.",
             code="companions.not_kept",
         )
+
+
+def _missing_files_hint(source: Snapshot, missing: MissingControlPlaneFile) -> str:
+    node = missing.name.partition("/")[0]
+    advice = f"Fix the cause ({missing.reason}), then take a new snapshot:"
+    if node != LOCAL and not any(member.name == node for member in source.manifest.topology):
+        advice = (
+            f"If {node} has left the cluster, remove it from `control_plane.nodes` or `--ssh-node`. Otherwise, fix the "
+            f"cause ({missing.reason}). Then take a new snapshot:"
+        )
+    return hint(escape_unprintable(advice), ShellCommand("etcd-dr snapshot save"))
 
 
 def _lacks_node_files(facts: ReadinessFacts, source: Snapshot) -> bool:
@@ -709,12 +719,6 @@ def _lacks_node_files(facts: ReadinessFacts, source: Snapshot) -> bool:
         "Some control-plane files that were in earlier snapshots are missing from the newest snapshot. The severity is "
         "`info` if no required key is affected, or after you pin the last snapshot that has the files.",
         "Check that the files exist and are listed under `control_plane_files`.",
-    ),
-    FindingCode(
-        "members.fewer",
-        "info",
-        "The cluster has shrunk to fewer than three voting members.",
-        "If this was not intended, add the missing members again.",
     ),
     FindingCode(
         "auth.switched_off",
@@ -753,19 +757,6 @@ def cloned(facts: ReadinessFacts) -> Iterator[RuleMatch]:
         yield RuleMatch(
             describe_clone(head.tip), CLONE_HINT, severity=Severity.INFO if is_original else Severity.WARNING
         )
-
-
-@rule.readiness(
-    FindingCode(
-        "store.moved",
-        "warning",
-        "The cluster's backups have moved to another store, and this store has received no snapshot since.",
-        "Use the new store in your configuration, your notes and your break-glass kit.",
-    )
-)
-def moved_store(facts: ReadinessFacts) -> Iterator[RuleMatch]:
-    if (move := facts.catalog.move) is not None:
-        yield RuleMatch(move.description, move.suggest("etcd-dr status") if move.is_trusted else "")
 
 
 @rule.readiness(
@@ -921,13 +912,14 @@ ORDERED_RULES: tuple[Rule, ...] = (
     server_token,
     stored_files,
     regressions,
+    intent.fewer_members_in_snapshot,
     cloned,
     damaged_pins,
     store.undecryptable_secrets,
     verification_level,
     store.signatures,
     no_trusted_signer,
-    moved_store,
+    store.moved_store,
     ownership,
     store.rpo,
     store.rto,

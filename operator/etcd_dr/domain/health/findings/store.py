@@ -145,6 +145,19 @@ def store_nearly_full(facts: SnapshotFacts, _now: datetime) -> Iterator[Finding]
 
 @rule.store(
     FindingCode(
+        "store.moved",
+        "warning",
+        "The cluster's backups have moved to another store, and this store has received no snapshot since.",
+        "Use the new store in your configuration, your notes and your break-glass kit.",
+    )
+)
+def moved_store(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
+    if (move := facts.catalog.move) is not None:
+        yield RuleMatch(move.description, move.suggest("etcd-dr status") if move.is_trusted else "")
+
+
+@rule.store(
+    FindingCode(
         "store.marker_damaged",
         "critical",
         "Snapshots cannot be saved, because `cluster.json` is unreadable or belongs to another cluster. This file "
@@ -284,6 +297,8 @@ def evaluate_stale_snapshot(facts: SnapshotFacts | None, now: datetime) -> Findi
     if facts.catalog.timeline.loss is not None:
         # The cluster was bootstrapped again with empty data, so a newer snapshot would not help.
         return None
+    if (move := facts.catalog.move) is not None and move.is_trusted:
+        return None  # A new snapshot in a retired store would make it look current again.
     time = snapshot.current_at or snapshot.taken_at
     interval = facts.schedule.interval_since(time, now=now) if facts.schedule is not None else facts.interval
     finding = evaluate_age(
