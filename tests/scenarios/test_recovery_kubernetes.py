@@ -154,7 +154,7 @@ def test_reports_a_node_without_an_admin_kubeconfig_as_not_checked(recovery: Rec
     assert str(recovery.run().report.kubernetes["not_asked"]).startswith("cp3: ")
 
 
-def test_advice_for_lost_machines_is_to_delete_and_replace_them(planning: PlanningHarness) -> None:
+def test_advice_for_lost_machines_is_to_replace_them(planning: PlanningHarness) -> None:
     planning.power_off("cp2", "cp3")
     planning.declare_lost("cp2", "cp3")
 
@@ -163,7 +163,8 @@ def test_advice_for_lost_machines_is_to_delete_and_replace_them(planning: Planni
     advice = "\n".join(plan.afterwards)
     assert plan.method is RecoveryMethod.REBUILD
     assert "lost machine (cp2, cp3)" in advice
-    assert advice.index("Never start etcd with its old data") < advice.index("delete node") < advice.index("--new-node")
+    assert "etcd-dr restore --new-node cp2=ADDRESS --new-node cp3=ADDRESS" in advice
+    assert "delete node" not in advice
     assert "reachable again" not in advice
     assert "restore point" not in advice
 
@@ -175,7 +176,7 @@ def test_advice_for_lost_machines_without_kubernetes_does_not_mention_it(plannin
 
     advice = "\n".join(planning.plan().afterwards)
 
-    assert "Install and configure etcd on the new machine" in advice
+    assert "install and configure etcd on each new machine" in advice
     assert "delete node" not in advice
     assert "the kubelet and kubeadm" not in advice
 

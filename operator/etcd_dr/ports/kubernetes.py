@@ -81,6 +81,7 @@ class OperatorPod:
     namespace: str
     name: str
     problem: str
+    node: str = ""
 
 
 class ClusterObjects(Protocol):
@@ -201,8 +202,17 @@ class WorkloadApi(Protocol):
     ) -> Iterator[StoredObject]:
         """Yield the objects that match a label selector and a field selector, one page at a time."""
 
-    def delete(self, stored: StoredObject) -> None:
-        """Delete an object gracefully, unless it no longer exists."""
+    def list_at(self, revision: int, resource: str, namespace: str, *, labels: str) -> Sequence[StoredObject]:
+        """Return the objects as they were at an etcd revision. Raises HistoryExpired if it has been compacted."""
+
+    def delete(self, stored: StoredObject, *, is_forced: bool = False) -> None:
+        """Delete an object, unless it no longer exists. A forced deletion of a pod does not wait for its kubelet."""
+
+    def clear_mounted_volumes(self, node: StoredObject) -> None:
+        """Report that a Node has no mounted volumes, unless it has changed since it was read.
+
+        The volumes that no pod on the Node needs are then detached. A kubelet corrects the list with its next status.
+        """
 
     def close(self) -> None: ...
 

@@ -97,7 +97,7 @@ def test_error_of_unreachable_nodes_is_quoted_once(planning: PlanningHarness) ->
 
     assert run.plan.method is RecoveryMethod.REBUILD
     assert run.output.count(error) == 1, run.output
-    assert "Never start etcd with its old data on a lost machine (formerly cp1, cp2" in run.output
+    assert "(cp1, cp2), and never let its old etcd data rejoin" in run.output
     assert_concise(run.output, max_lines=65)
 
 
@@ -209,7 +209,7 @@ def test_verbose_output_shows_every_step_and_the_complete_manual_steps_once(plan
     run = run_restore(planning.assess(), verbose=True)
 
     assert run.output.count(": done") == len(run.plan.steps)
-    assert [run.output.count(task.splitlines()[0]) for task in run.plan.afterwards] == [1, 1, 1]
+    assert [run.output.count(task.splitlines()[0]) for task in run.plan.afterwards] == [1]
 
 
 @pytest.mark.parametrize("count", [1, 4, 9, 14])

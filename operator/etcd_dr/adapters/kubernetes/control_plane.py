@@ -89,7 +89,7 @@ class KubeApiServer:
                 lease = self._api.get_if_exists(f"{_LEASES_PATH.format('kube-node-lease')}/{node}", seconds=deadline)
                 if not lease or _revision(lease) <= since:
                     problem = f"node {node} has not reported its status"
-            pods.append(OperatorPod(pod["metadata"]["namespace"], pod["metadata"]["name"], problem))
+            pods.append(OperatorPod(pod["metadata"]["namespace"], pod["metadata"]["name"], problem, node or ""))
         return tuple(pods)
 
     def unavailable_webhooks(self, *, deadline: float) -> tuple[BlockingWebhook, ...]:

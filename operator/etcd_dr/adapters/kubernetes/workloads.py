@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -39,10 +39,24 @@ class KubeWorkloadApi:
             for item in page.get("items") or ():
                 yield StoredObject(page["apiVersion"], page["kind"].removesuffix("List"), resource, ObjectBody(item))
 
-    def delete(self, stored: StoredObject) -> None:
+    def list_at(self, revision: int, resource: str, namespace: str, *, labels: str) -> Sequence[StoredObject]:
+        query = {"labelSelector": labels, "resourceVersion": str(revision), "resourceVersionMatch": "Exact"}
+        page = self._api.get(_path(resource, namespace), seconds=_TIMEOUT_SECONDS, **query)
+        kind = page["kind"].removesuffix("List")
+        return [StoredObject(page["apiVersion"], kind, resource, ObjectBody(item)) for item in page.get("items") or ()]
+
+    def delete(self, stored: StoredObject, *, is_forced: bool = False) -> None:
         path = f"{_path(stored.resource, stored.namespace)}/{stored.name}"
         with suppress(ResourceMissing, ResourceConflict):
-            self._api.delete(path, uid=stored.uid, seconds=_TIMEOUT_SECONDS)
+            self._api.delete(path, uid=stored.uid, grace_seconds=0 if is_forced else None, seconds=_TIMEOUT_SECONDS)
+
+    def clear_mounted_volumes(self, node: StoredObject) -> None:
+        content = node.body.content
+        if (content.get("status") or {}).get("volumesInUse"):
+            metadata = {"resourceVersion": content["metadata"]["resourceVersion"]}
+            patch = {"metadata": metadata, "status": {"volumesInUse": None}}
+            with suppress(ResourceMissing, ResourceConflict):
+                self._api.merge(f"{_path('nodes', '')}/{node.name}/status", patch, seconds=_TIMEOUT_SECONDS)
 
     def close(self) -> None:
         self._api.close()

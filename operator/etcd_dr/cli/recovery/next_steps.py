@@ -16,6 +16,8 @@ from etcd_dr.hints import ShellCommand, hint, hint_parts, problem_summary
 
 MAX_LINES = 10
 """The limit includes the heading."""
+_FEW_TASKS = 3
+"""Up to this number of tasks keep their commands, even beyond the limit."""
 _COLUMNS = MAX_COMMAND_COLUMNS - 4  # The list is indented.
 
 
@@ -26,6 +28,8 @@ def next_steps_list(tasks: Sequence[str], *, verbose: bool = False) -> list[Page
 
 
 def _shorten(tasks: Sequence[str]) -> list[str]:
+    if len(tasks) <= _FEW_TASKS:
+        return list(map(_with_first_commands, tasks))
     max_items = MAX_LINES - 1
     items = list(map(_first_sentence, tasks))
     if len(items) > max_items:
@@ -40,6 +44,14 @@ def _shorten(tasks: Sequence[str]) -> list[str]:
 
 def _first_sentence(task: str) -> str:
     return f"{problem_summary(task).partition('. ')[0].rstrip('.:')}."
+
+
+def _with_first_commands(task: str) -> str:
+    """Return the task up to the end of its first commands, or its first sentence if it has no command."""
+    parts = hint_parts(task)
+    text = list(takewhile(lambda part: not isinstance(part, ShellCommand), parts))
+    commands = list(takewhile(lambda part: isinstance(part, ShellCommand), parts[len(text) :]))
+    return hint(*text, *commands) if commands else _first_sentence(task)
 
 
 def _first_instruction(task: str) -> str:

@@ -81,13 +81,15 @@ class Prompter:
             except UsageError as error:
                 draw(self.screen, hint_block(hint(f"{escape_unprintable(str(error))}.", error.next_step), label=""))
 
-    def confirm_by_typing(self, question: str, expected: str) -> None:
-        while (response := self._read_line(f"{question}: ")) != expected:
+    def confirm_by_typing(self, question: str, expected: str, *alternatives: str) -> str:
+        """Prompt until the user types `expected` or an alternative, and return that text."""
+        while (response := self._read_line(f"{question}: ")) not in (expected, *alternatives):
             if response.lower() in STOP_WORDS:
                 raise self._cancellation_error()
             self.screen.line(
                 f"The input does not match. Nothing was changed. Type '{expected}' to continue, or q to quit."
             )
+        return response
 
     def confirm_risk(self, risk: Risk, *, complete_commands: Callable[[str], str]) -> None:
         text = complete_commands(hint(f"{risk.summary}.", risk.details))

@@ -45,6 +45,7 @@ from etcd_dr.domain.recovery.checks.blockers import ignorable_checks
 from etcd_dr.domain.recovery.checks.risks import Risk
 from etcd_dr.domain.recovery.checks.version_advice import MATCH_VERSION_FLAG, describe_difference, describe_rollback
 from etcd_dr.domain.recovery.checks.version_comparison import VersionComparison
+from etcd_dr.domain.recovery.lost_machines import machines_to_confirm, power_off_consents, power_off_statement
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.method_choice import undeclared_members
 from etcd_dr.domain.recovery.steps import ManualStep
@@ -59,6 +60,7 @@ from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.session import RecoverySession
 
 _DECLARATIONS = {"l": UserDeclaration.LOST, "i": UserDeclaration.INTACT}
+_KEEP_PODS = "keep-pods"
 
 
 class TerminalDialog:
@@ -152,6 +154,9 @@ class TerminalDialog:
             "",
             "If a member still has its data, you may only need to start it. A restore would lose recent writes.",
         )
+        assessment = self._shown_assessment
+        if assessment is not None and assessment.kubernetes.has_data and any(member.node for member in members):
+            self._draw("The pods of a lost machine are started on other nodes, so make sure that it is powered off.")
         if any(not member.node for member in members):
             self._draw(
                 "If a member is running in another cluster, such as the snapshot's source cluster, enter 'l'. "
@@ -259,17 +264,22 @@ class TerminalDialog:
         texts = [hint(warning.headline, warning.next_step) for warning in warnings if warning.code in codes]
         self._draw(warning_blocks(texts, style="doubtful"))
 
-    def confirm_plan(self, plan: Plan) -> None:
+    def confirm_plan(self, plan: Plan) -> frozenset[str]:
         platform = platform_cli(plan.platform)
         if self._request.yes:
             platform.raise_if_unconfirmed(plan, self._session.target)
-            return
+            return frozenset()
         self._draw(*platform.describe_risks(plan))
         platform.show_identities(self._prompter.screen, plan)
         expected = f"{plan.cluster} {plan.short_digest}"
-        self._prompter.confirm_by_typing(
-            f"To start the recovery, type the cluster name and the plan digest ({expected})", expected
-        )
+        question = f"To start the recovery, type the cluster name and the plan digest ({expected})"
+        if not (machines := machines_to_confirm(plan)):
+            self._prompter.confirm_by_typing(question, expected)
+            return frozenset()
+        offer = f"{power_off_statement(machines)} If you are not sure, add the word {_KEEP_PODS} to your answer."
+        self._draw(hint_block(offer, label="", style="doubtful"))
+        response = self._prompter.confirm_by_typing(question, expected, f"{expected} {_KEEP_PODS}")
+        return power_off_consents(machines if response == expected else ())
 
     def confirm_manual_step(self, step: ManualStep) -> bool:
         return self._prompter.confirm_manual_step(step)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import posixpath
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -23,6 +23,7 @@ from etcd_dr.domain.nodes.removed_settings import REMOVED_SETTINGS
 from etcd_dr.domain.yaml_loader import load_yaml
 
 _CONTAINER = "/spec/containers/0"
+_STARTUP_PROBE = "startupProbe"
 _JOIN_FLAGS = frozenset({"name", "initial-cluster", "initial-cluster-state"})
 """The flags of etcd that always differ between nodes."""
 _PORTABLE_FLAGS = frozenset({"bind-address", "listen-metrics-urls", "secure-port"})
@@ -39,6 +40,8 @@ class ManifestEdits:
     operations: list[dict[str, Any]] = field(default_factory=list)
     carried: list[str] = field(default_factory=list)
     dropped: list[str] = field(default_factory=list)
+    startup_threshold: int | None = None
+    """The old `failureThreshold` of the startup probe, if nothing else in that probe differs."""
 
     @property
     def json_patch(self) -> bytes:
@@ -79,6 +82,9 @@ def find_edits(old_manifest: bytes, generated_manifest: bytes, *, old_address: s
         else:
             edits.add(f"{_CONTAINER}/{name}", for_new_machine(value))
             edits.carried.append(name)
+    edits.startup_threshold = _changed_threshold(
+        for_new_machine(old.container.get(_STARTUP_PROBE)), generated.container.get(_STARTUP_PROBE)
+    )
     for name, value in old.spec.items():
         if name not in ("containers", "volumes") and value != generated.spec.get(name):
             edits.add(f"/spec/{name}", for_new_machine(value))
@@ -88,6 +94,25 @@ def find_edits(old_manifest: bytes, generated_manifest: bytes, *, old_address: s
         edits.carried.append(f"container {container.get('name')}")
     _compare_metadata(for_new_machine(old.metadata), generated.metadata, edits)
     return edits
+
+
+def drop_timeout_edits(edits: Collection[ManifestEdits]) -> None:
+    """Stop reporting the startup probes as edits if kubeadm has written them. They are still carried over.
+
+    kubeadm derives the probes' `failureThreshold` from `timeouts.controlPlaneComponentHealthCheck`, which it does not
+    store in the cluster. That setting gives every component the same value.
+    """
+    if len(edits) > 1 and len({edit.startup_threshold for edit in edits}) == 1:
+        for edit in edits:
+            if edit.startup_threshold is not None:
+                edit.carried.remove(_STARTUP_PROBE)
+
+
+def _changed_threshold(old: object, generated: object) -> int | None:
+    """Return the old probe's `failureThreshold` if that is the only difference."""
+    threshold = _mapping(old).get("failureThreshold")
+    is_only_difference = old != generated and old == {**_mapping(generated), "failureThreshold": threshold}
+    return threshold if is_only_difference and isinstance(threshold, int) else None
 
 
 def _compare_metadata(old: Mapping[str, Any], generated: Mapping[str, Any], edits: ManifestEdits) -> None:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Set
+from collections.abc import Collection, Iterable
 
 from etcd_dr.domain.kubeadm.existing_cluster import plan_replacement, plan_start_or_repair
 from etcd_dr.domain.kubeadm.kubernetes_plan import has_etcd_pods
 from etcd_dr.domain.kubeadm.machine_plan import with_webhook_steps
 from etcd_dr.domain.kubeadm.new_cluster import plan_new_cluster
 from etcd_dr.domain.kubeadm.new_machines import JOIN_EFFECT, new_identity_warning
+from etcd_dr.domain.kubeadm.steps import DeleteNodes
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import (
     Candidate,
@@ -17,10 +18,9 @@ from etcd_dr.domain.recovery.candidate import (
     Preconditions,
     RecoveryMethod,
 )
-from etcd_dr.domain.recovery.plan import Plan, api_server_nodes
+from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.api_server_coverage import has_api_server, with_api_server_coverage
 from etcd_dr.domain.recovery.planning.etcd_versions import VersionCompatibility, server_version
-from etcd_dr.domain.recovery.planning.follow_up import delete_lost_nodes_task
 from etcd_dr.domain.recovery.planning.new_cluster import NewClusterSpec, NewMembers, suggest_new_machines
 from etcd_dr.domain.recovery.planning.platform import PlanningRules
 from etcd_dr.domain.recovery.planning.situation import RecoverySituation
@@ -77,19 +77,14 @@ class KubeadmPlanning(PlanningRules):
         has_api_servers = any(member.is_blank or has_api_server(member.inspection) for member in assessment.members)
         return with_api_server_coverage(plan, assessment, is_stacked=has_etcd_pods(assessment) and has_api_servers)
 
-    def lost_node_tasks(
-        self, assessment: Assessment, membership: NewMembers, lost: Set[str], replaced: Set[str]
-    ) -> Iterable[str]:
-        are_nodes_deleted = membership.founder is not None or bool(membership.joiners)
-        if api_server_nodes(assessment, membership.nodes) and not are_nodes_deleted:
-            kubeconfig = "/etc/kubernetes/admin.conf on one of its nodes"
-            yield delete_lost_nodes_task(sorted(lost), example_kubeconfig=kubeconfig)
+    def leaves_lost_pods(self, plan: StepList) -> bool:
+        return self.stores_kubernetes(plan.assessment) and not any(isinstance(step, DeleteNodes) for step in plan)
 
 
 class StaticPodPlanning(KubeadmPlanning):
     machine_setup_hint = (
-        "Install a container runtime, the kubelet and kubeadm on the new machine. If you keep the lost machine's Node "
-        "until then, a new machine with the same name inherits its labels and taints."
+        "A new machine needs a container runtime, the kubelet and kubeadm. It inherits the labels and taints of the lost "
+        "machine's Node, so keep that Node."
     )
 
     def stores_kubernetes(self, assessment: Assessment) -> bool:

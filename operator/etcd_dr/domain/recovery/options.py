@@ -172,6 +172,7 @@ class RecoveryPlanOptions(PlanSettings):
         Flag(
             "--assume-lost",
             "Declare that this member's data is permanently lost. Applies only if etcd-dr cannot inspect the member. "
+            "The pods of its machine are moved to other nodes. With --yes, only Deployment pods without volumes are. "
             "Can be repeated.",
             metavar="MEMBER",
             spec=SpecField("lost", "Members that cannot be inspected and whose data you know is permanently lost."),

@@ -25,6 +25,7 @@ from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.nodes.node_objects import MachineName
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery import steps
@@ -196,6 +197,11 @@ class Plan(RecoveryRecord, SealableRecord):
         exclude_if=lambda value: not value,
         description="the nodes in `addresses` whose machines are permanently lost",
     )
+    lost_machines: tuple[MachineName, ...] = Field(
+        default=(),
+        exclude_if=lambda value: not value,
+        description="the machines that were declared lost, and whose pods are released after the last step",
+    )
     api_servers: dict[str, str] = Field(
         default_factory=dict,
         exclude_if=lambda value: not value,
@@ -220,6 +226,11 @@ class Plan(RecoveryRecord, SealableRecord):
         default=(),
         exclude_if=lambda value: not value,
         description="the paths that the user specified with --restore-file",
+    )
+    checks_current_workloads: bool = Field(
+        default=False,
+        exclude_if=lambda value: not value,
+        description="whether all workloads are checked afterward; a restore checks those of its restore point instead",
     )
     workloads: WorkloadImpact | None = Field(
         default=None,
@@ -277,6 +288,11 @@ class Plan(RecoveryRecord, SealableRecord):
     def replaces_viable_cluster(self) -> bool:
         """Whether the plan creates a new cluster although the old one has quorum or could regain it."""
         return self.expected is not None and self.facts.standing != QuorumStatus.LOST_FOR_GOOD
+
+    @property
+    def only_adds_members(self) -> bool:
+        removes_member = any(isinstance(step, steps.RemoveMemberStep) for step in self.steps)
+        return self.method is RecoveryMethod.REPLACE and not removes_member
 
     @property
     def moves(self) -> dict[str, str]:

@@ -10,7 +10,6 @@ from etcd_dr.domain.recovery.plan import ExpectedCluster, Plan, SourceChoice
 from etcd_dr.domain.recovery.planning.follow_up import (
     RESTART_CLIENTS_TASK,
     add_members_task,
-    delete_lost_nodes_task,
     restart_kubelets_task,
 )
 from etcd_dr.domain.recovery.planning.new_cluster import (
@@ -37,6 +36,7 @@ from etcd_dr.hints import ShellCommand, hint
 class TalosPlanning(PlanningRules):
     step_list = TalosStepList
     methods_restoring_files = ()
+    is_kubernetes_only = True
 
     def start_candidate(self, situation: RecoverySituation) -> Candidate:
         return methods.start_candidate(situation.assessment)
@@ -104,6 +104,9 @@ class TalosPlanning(PlanningRules):
     def expected_snapshot_hash(self, situation: RecoverySituation, candidate: Candidate) -> StoredHashKv | None:
         return None
 
+    def leaves_lost_pods(self, plan: StepList) -> bool:
+        return True
+
     def finish_plan(self, plan: Plan, situation: RecoverySituation) -> Plan:
         return plan  # Talos manages the API servers, so the user has none to restart.
 
@@ -113,13 +116,7 @@ class TalosPlanning(PlanningRules):
             yield restart_kubelets_task(RESTART_KUBELET.format(node="ADDRESS"))
 
     def exclusion_hint(self, *, has_node: bool, is_lost: bool) -> str:
-        return "{exclusion}"
-
-    def lost_node_tasks(
-        self, assessment: Assessment, membership: NewMembers, lost: Set[str], replaced: Set[str]
-    ) -> Iterable[str]:
-        if lost - replaced:
-            yield delete_lost_nodes_task(sorted(lost))
+        return "" if is_lost else "{exclusion}"  # `old_data_tasks` covers the lost members.
 
     def replacement_task(self, assessment: Assessment, lost: Sequence[str]) -> str:
         return add_members_task(

@@ -14,6 +14,9 @@ class TalosReporting(ReportingRules):
     def stores_kubernetes(self, results: StepResults, kubernetes: StepFacts) -> bool:
         return bool(kubernetes or results.of(TalosVerifyCluster))
 
+    def has_kubernetes_nodes(self, plan: Plan) -> bool:
+        return True
+
     def new_machine_advice(self, plan: Plan) -> Iterable[str]:
         if config_steps(plan.steps):
             return ["If you no longer have a talosconfig, see `etcd-dr docs renew-a-talosconfig`."]

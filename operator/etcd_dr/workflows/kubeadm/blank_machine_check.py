@@ -23,7 +23,13 @@ from etcd_dr.domain.kubeadm import machine_requirements
 from etcd_dr.domain.kubeadm.copied_files import find_mount_points, is_haproxy_config
 from etcd_dr.domain.kubeadm.kubelet_settings import KubeletSettings, MachineKubelet
 from etcd_dr.domain.kubeadm.machine_findings import describe_machines
-from etcd_dr.domain.kubeadm.manifest_edits import ManifestEdits, api_server_address, find_edits, with_signing_key
+from etcd_dr.domain.kubeadm.manifest_edits import (
+    ManifestEdits,
+    api_server_address,
+    drop_timeout_edits,
+    find_edits,
+    with_signing_key,
+)
 from etcd_dr.domain.kubeadm.reprovision_files import (
     API_SERVER_MANIFEST,
     CONTROLLER_MANAGER_MANIFEST,
@@ -302,6 +308,7 @@ def _save_patches(
         for component, path in zip(CONTROL_PLANE_COMPONENTS, KUBEADM_MANIFESTS, strict=True)
         if path in old_manifests
     }
+    drop_timeout_edits(edits.values())
     patches = {
         f"{PATCHES_DIRECTORY}/{component}+json.json": edit.json_patch
         for component, edit in edits.items()

@@ -108,7 +108,8 @@ class RecoveryDialog(PlanningDialog, PlatformDialog, Protocol):
 
     def confirm_flags(self, candidate: Candidate) -> None: ...
 
-    def confirm_plan(self, plan: Plan) -> None: ...
+    def confirm_plan(self, plan: Plan) -> frozenset[str]:
+        """Obtain the confirmation, and return the consents that it includes (see `RecoveryPorts.consents`)."""
 
     def confirm_manual_step(self, step: ManualStep) -> bool:
         """Show a manual step, and return whether the user has completed it."""

@@ -71,23 +71,23 @@ def restore_cluster(
         dialog.show_consequences(plan)
         dialog.show_warnings(plan, checks.warnings)
         consents = _accept_risks(selection.session, plan, request, dialog)
-        plan = _obtain_consent(session, plan, checked, request, dialog)
+        plan = _offer_changes(session, plan, checked, request, dialog)
+        consents |= dialog.confirm_plan(plan)
         unless_confirmed.pop_all()
         return _execute(
             selection.session, plan, checked, request, dialog, consents=consents, on_start=unless_started.pop_all
         )
 
 
-def _obtain_consent(
+def _offer_changes(
     session: RecoverySession, plan: Plan, checked: CheckedSteps, request: RestoreRequest, dialog: RecoveryDialog
 ) -> Plan:
-    """Return the confirmed plan, with the optional changes to which the user has agreed."""
+    """Return the plan with the optional changes to which the user has agreed."""
     _obtain_v2_consent(plan, request, dialog)
     if not request.yes:
         plan = session.platform_checks.obtain_consent(plan, checked.facts, dialog)
         if (nodes := deletable_nodes(plan)) and dialog.ask_to_delete_nodes(nodes):
             plan = with_deleted_nodes(plan, nodes)
-    dialog.confirm_plan(plan)
     return plan
 
 
@@ -123,7 +123,7 @@ def run_saved_plan(
     consents = _accept_risks(session, plan, request, dialog)
     _obtain_v2_consent(plan, request, dialog)
     if not request.yes:
-        dialog.confirm_plan(plan)
+        consents |= dialog.confirm_plan(plan)
     return _execute(session, plan, CheckedSteps(), request, dialog, consents=consents)
 
 

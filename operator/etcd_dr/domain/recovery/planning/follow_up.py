@@ -11,6 +11,7 @@ only that sentence.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Mapping, Sequence, Set
 
 from etcd_dr.domain.cluster import format_etcd_id
@@ -96,33 +97,34 @@ def _excluded_member_tasks(assessment: Assessment, membership: NewMembers, repla
     without_node = {m.name for m in assessment.members if not m.node}
     excluded = {name: reason for name, reason in membership.excluded.items() if name not in nameless}
 
+    omitted_lost = lost & excluded.keys()
+    # After a restore to new machines, the lost machines already have replacements.
+    old_size = sum(member.id is not None for member in assessment.voters)
+    to_replace: set[str] = set()
+    if omitted_lost - without_node - replaced or len(membership.all_nodes) < old_size:
+        to_replace = omitted_lost - replaced or omitted_lost
+    # `replace_machines_task` has the advice about the old data of these machines.
+    advised = to_replace - without_node if assessment.platform.advice.accepts_new_nodes else set()
+
     groups: dict[tuple[str, str], list[str]] = {}
     for name, reason in excluded.items():
         advice = rules.exclusion_hint(has_node=name not in without_node, is_lost=name in lost)
-        groups.setdefault((reason, advice), []).append(name)
+        if advice and name not in advised:
+            groups.setdefault((reason, advice), []).append(name)
     for (reason, advice), names in groups.items():
         exclusion = f"Excluded from the new cluster: {', '.join(names)} ({reason})."
         yield fill_hint(advice, {"names": ", ".join(names), "exclusion": exclusion})
-
-    omitted_lost = lost & excluded.keys()
-    if not omitted_lost:
-        return
-    yield from rules.lost_node_tasks(assessment, membership, omitted_lost, replaced)
-    # After a restore to new machines, the lost machines already have replacements.
-    old_size = sum(member.id is not None for member in assessment.voters)
-    if omitted_lost - without_node - replaced or len(membership.all_nodes) < old_size:
-        yield rules.replacement_task(assessment, sorted(omitted_lost - replaced or omitted_lost))
+    if to_replace:
+        yield rules.replacement_task(assessment, sorted(to_replace))
 
 
-def delete_lost_nodes_task(members: Sequence[str], *, example_kubeconfig: str = "") -> str:
-    """The command has no names, because Node names and member names can differ."""
-    example = f", such as {example_kubeconfig}" if example_kubeconfig else ""
+def replace_machines_task(lost: Sequence[str], *instructions: str) -> str:
+    flags = " ".join(f"--new-node {shlex.quote(name)}=ADDRESS" for name in lost)
     return hint(
-        f"Delete the Node object of each lost machine ({', '.join(members)}), so that Kubernetes reschedules its "
-        "pods. Find the Node names by their addresses, then delete the Nodes:",
-        ShellCommand("kubectl --kubeconfig FILE get nodes -o wide"),
-        ShellCommand("kubectl --kubeconfig FILE delete node NAME"),
-        f"Replace FILE with an admin kubeconfig of the recovered cluster{example}.",
+        f"Replace each lost machine ({', '.join(lost)}), and never let its old etcd data rejoin:",
+        ShellCommand(f"etcd-dr restore {flags}"),
+        *instructions,
+        "This restores the cluster's fault tolerance. See `etcd-dr docs add-a-member`.",
     )
 
 

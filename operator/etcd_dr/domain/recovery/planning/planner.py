@@ -13,15 +13,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.nodes.discovery import hosts_of
+from etcd_dr.domain.nodes.node_objects import MachineName
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, QuorumStatus, StoreOwnership
 from etcd_dr.domain.recovery.candidate import (
     NO_MISSING_FILES,
     Candidate,
     MissingControlPlaneFiles,
+    NodeEffect,
     PlanOptions,
     RecoveryMethod,
 )
@@ -49,6 +52,7 @@ from etcd_dr.domain.recovery.planning.source_choice import snapshot_source
 from etcd_dr.domain.recovery.planning.start_and_repair import describe_unbindable_members
 from etcd_dr.domain.recovery.planning.survivor_choice import replay_problem, survivor_source
 from etcd_dr.domain.recovery.planning.v2_plan import v2_differences, with_v2_loss
+from etcd_dr.domain.recovery.planning.workload_plan import checks_current_workloads
 from etcd_dr.domain.recovery.steps import (
     FenceWriters,
     PlanStep,
@@ -66,6 +70,7 @@ _FOREIGN_STORE_WARNING = (
     "the store may belong to another cluster, because no node has a cluster ID or peer URL of its snapshots. The "
     "recovery does not write to the store, so it takes no snapshots and can be resumed only on this machine"
 )
+_RELEASE_EFFECT = "release its pods to the other nodes, and keep its Node for a replacement"
 
 
 def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:
@@ -431,6 +436,8 @@ def build_plan(
         for node, lost in assessment.platform.inspection.pair_machines(assessment).items()
         if node in planned_nodes
     }
+    lost_machines = _find_lost_machines(assessment, new_machines.values()) if rules.leaves_lost_pods(steps) else ()
+    effects = (*candidate.effects, *(NodeEffect(node=lost.name, effect=_RELEASE_EFFECT) for lost in lost_machines))
     plan = Plan(
         recovery_id=origin.recovery_id,
         cluster=assessment.cluster,
@@ -438,7 +445,7 @@ def build_plan(
         made_at=origin.created_at,
         made_by=origin.created_by,
         tool_version=origin.tool_version,
-        chosen=candidate.model_copy(update={"named": ""}),  # This field is not stored.
+        chosen=candidate.model_copy(update={"named": "", "effects": effects}),  # `named` is not stored.
         refused=tuple(other.model_copy(update={"named": ""}) for other in alternatives),
         facts=extract_plan_facts(
             assessment, snapshot_id=candidate.target if candidate.method is RecoveryMethod.RESTORE else ""
@@ -467,11 +474,21 @@ def build_plan(
         if new_cluster
         else (),
         new_machines=new_machines,
+        lost_machines=lost_machines,
         is_store_foreign=is_store_foreign,
+        checks_current_workloads=checks_current_workloads(candidate, assessment),
         ignored_checks=situation.options.ignored_checks,
         trusted_unsigned=tuple(str(s.id) for s in situation.snapshots if not s.signature.is_acceptable),
     )
     return rules.finish_plan(plan, situation)
+
+
+def _find_lost_machines(assessment: Assessment, replaced: Collection[str]) -> tuple[MachineName, ...]:
+    return tuple(
+        MachineName(name=member.name, addresses=tuple(dict.fromkeys(hosts_of(member))))
+        for member in assessment.members
+        if member.verdict is MemberVerdict.SAID_LOST and member.name not in replaced
+    )
 
 
 def _backup_advice(*, has_external_backups: bool, is_store_foreign: bool, is_manual: bool) -> Iterator[str]:

@@ -9,7 +9,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterable, Sequence, Set
 from typing import ClassVar
 
-from etcd_dr.domain.nodes.advice import new_node_command
 from etcd_dr.domain.nodes.disk_space import restored_size_bytes
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import (
@@ -31,6 +30,7 @@ from etcd_dr.domain.recovery.planning.follow_up import (
     LOST_NODE_HINT,
     RESTART_CLIENTS_TASK,
     UNCONFIGURED_MEMBER_HINT,
+    replace_machines_task,
     restart_kubelets_task,
 )
 from etcd_dr.domain.recovery.planning.new_cluster import (
@@ -56,7 +56,7 @@ from etcd_dr.domain.recovery.steps import PlanStep
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import VerificationLevel
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand
 
 RESERVE_SUMMARY = "reattach the volumes of the deleted PVCs"
 
@@ -71,7 +71,9 @@ class PlanningRules(ABC):
         RecoveryMethod.REPLACE,
     )
     """The methods that also restore the control-plane files that are missing on the nodes."""
-    machine_setup_hint: ClassVar[str] = "Install and configure etcd on the new machine, but do not start it."
+    is_kubernetes_only: ClassVar[bool] = False
+    """Whether the platform's etcd always belongs to Kubernetes, even if no API server can be found."""
+    machine_setup_hint: ClassVar[str] = "First, install and configure etcd on each new machine, but do not start it."
 
     # Listing the candidates
 
@@ -209,6 +211,10 @@ class PlanningRules(ABC):
         consistency = snapshots[-1].newest_results.get(VerificationLevel.CONSISTENT) if snapshots else None
         return snapshots[-1].manifest.database.hash_kv if consistency is not None and consistency.passed else None
 
+    def leaves_lost_pods(self, plan: StepList) -> bool:
+        """Return whether the lost machines can be Kubernetes Nodes whose pods the steps do not remove."""
+        return False
+
     def finish_plan(self, plan: Plan, situation: RecoverySituation) -> Plan:
         """Return the plan with the steps, warnings and tasks that depend on the complete list of steps."""
         return with_api_server_coverage(plan, situation.assessment)
@@ -247,19 +253,8 @@ class PlanningRules(ABC):
             return UNCONFIGURED_MEMBER_HINT
         return LOST_NODE_HINT if is_lost else EXCLUDED_NODE_HINT
 
-    def lost_node_tasks(
-        self, assessment: Assessment, membership: NewMembers, lost: Set[str], replaced: Set[str]
-    ) -> Iterable[str]:
-        """Return the tasks for the Kubernetes Nodes of the lost machines."""
-        return ()
-
     def replacement_task(self, assessment: Assessment, lost: Sequence[str]) -> str:
-        return hint(
-            f"To restore fault tolerance, replace each lost machine ({', '.join(lost)}).",
-            self.machine_setup_hint,
-            "Then add the machine to the cluster:",
-            new_node_command(),
-        )
+        return replace_machines_task(lost, self.machine_setup_hint)
 
     def old_data_tasks(self, assessment: Assessment, membership: NewMembers, replaced: Set[str]) -> Iterable[str]:
         """Return the tasks that concern the data of the old cluster after a rebuild or a restore."""

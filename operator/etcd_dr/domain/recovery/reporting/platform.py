@@ -46,6 +46,10 @@ class ReportingRules:
         """Return whether the results show that the recovered data belongs to Kubernetes."""
         return bool(kubernetes)
 
+    def has_kubernetes_nodes(self, plan: Plan) -> bool:
+        """Return whether the plan's machines can be Kubernetes Nodes."""
+        return any(step.checks_kubernetes for step in plan.steps)
+
     def urgent_tasks(self, kubernetes: StepFacts) -> list[str]:
         """Return the tasks without which the cluster does not work as before. The result shows them in full."""
         return []

@@ -37,7 +37,7 @@ class StrandedPods:
             if node is not None and not _is_being_drained(node):
                 continue
             pods = self._api.list("pods", fields=f"spec.nodeName={name}") if node is not None else ()
-            for pod in filter(_can_evict, pods):
+            for pod in (pod for pod in pods if is_safe_to_evict(pod) and not pod.is_terminating):
                 self._context.raise_if_cancelled()
                 with suppress(KubernetesError):
                     self._api.delete(pod)
@@ -51,9 +51,10 @@ def _is_being_drained(node: StoredObject) -> bool:
     return any((taint["key"], taint["effect"]) == (UNREACHABLE_TAINT, "NoExecute") for taint in taints)
 
 
-def _can_evict(pod: StoredObject) -> bool:
+def is_safe_to_evict(pod: StoredObject) -> bool:
+    """Return whether a pod has no claim, and would be replaced within five minutes on an unreachable Node anyway."""
     owner = pod.controller
-    if pod.is_terminating or owner is None or (owner.group, owner.kind) != ("apps", "ReplicaSet"):
+    if owner is None or (owner.group, owner.kind) != ("apps", "ReplicaSet"):
         return False
     return not has_volumes(pod.body) and not any(
         toleration.get("key", "") in ("", UNREACHABLE_TAINT)
