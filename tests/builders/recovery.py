@@ -390,7 +390,10 @@ class RecoveryHarness(FakeEnvironment):
     def abort(
         self, *, ports: RecoveryPorts | None = None, by: str = ALICE, force_unlock: bool = False
     ) -> RecoveryOutcome:
-        return abort_recovery(self.plan.recovery_id, ports or self.recovery_ports(), by=by, force_unlock=force_unlock)
+        ports = ports or self.recovery_ports()
+        return abort_recovery(
+            self.plan.recovery_id, ports, by=by, read_facts=self.read_facts, force_unlock=force_unlock
+        )
 
     @property
     def journal(self) -> Sequence[JournalEntry]:

@@ -315,7 +315,7 @@ def _run_start_plan(history: History, session: RecoverySession, plan: Plan) -> l
     try:
         run_plan(plan, ports, by=AUTHOR, read_facts=lambda: session.current_facts(plan))
     except StepFailed:
-        abort_recovery(plan.recovery_id, ports, by=AUTHOR)
+        abort_recovery(plan.recovery_id, ports, by=AUTHOR, read_facts=lambda: plan.facts)
         return []
     return read_serving_members(history.cluster.members, size=len(history.cluster.members))
 
@@ -340,7 +340,7 @@ def _run_recommended_plan(history: History) -> None:
         try:
             run_plan(plan, ports, by=AUTHOR, read_facts=lambda: session.current_facts(plan))
         except StepFailed:
-            abort_recovery(plan.recovery_id, ports, by=AUTHOR)
+            abort_recovery(plan.recovery_id, ports, by=AUTHOR, read_facts=lambda: plan.facts)
             raise
 
 

@@ -202,7 +202,7 @@ class RecoveryDriver(LocalNodes):
         return resume_recovery(plan.recovery_id, self._ports(), by=AUTHOR, read_facts=lambda: self._facts(plan))
 
     def abort(self, plan: Plan) -> RecoveryOutcome:
-        return abort_recovery(plan.recovery_id, self._ports(), by=AUTHOR)
+        return abort_recovery(plan.recovery_id, self._ports(), by=AUTHOR, read_facts=lambda: self._facts(plan))
 
     def run_until_killed(self, *args: str, after_entry: int) -> bool:
         """Run a `recover` command and delete its local state. Return False if it finished before it could be killed."""

@@ -466,7 +466,7 @@ def test_abort_releases_the_lock_of_a_run_that_never_stored_its_plan(recovery: R
     with pytest.raises(RecoveryLocked):
         recovery.run()
     with pytest.raises(RecoveryError, match="recovery not found"):
-        abort_recovery("killed", recovery.recovery_ports(), by=ALICE)
+        abort_recovery("killed", recovery.recovery_ports(), by=ALICE, read_facts=recovery.read_facts)
     recovery.run()
 
     assert recovery.is_recovered()

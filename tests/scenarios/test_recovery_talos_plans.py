@@ -70,7 +70,7 @@ def test_failed_repair_can_be_resumed(runner: TalosRunner, failed_repair: Plan) 
 
 
 def test_failed_repair_can_be_aborted(runner: TalosRunner, failed_repair: Plan) -> None:
-    outcome = abort_recovery(failed_repair.recovery_id, runner.ports, by=USER)
+    outcome = abort_recovery(failed_repair.recovery_id, runner.ports, by=USER, read_facts=lambda: failed_repair.facts)
 
     assert outcome.state is RecoveryState.ABORTED
 

@@ -438,7 +438,7 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
             release_orphaned_lock(recovery_id, ports)
             # The journal has a plan but no entries if the run was interrupted or blocked by the StatefulSet's owner.
             if journal_plan is not None:
-                abort_recovery(recovery_id, ports, by=self._owner)
+                abort_recovery(recovery_id, ports, by=self._owner, read_facts=lambda: journal_plan.facts)
             if self._spec.abort:
                 return None
             raise _ApprovedPlanOutdated(reason)
@@ -454,7 +454,8 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
             error_class = StepFailed if entry.kind is EntryKind.FAILED else HandsNeeded
             raise error_class(f"step {entry.step}: {entry.detail}", subject=f"recovery {recovery_id}")
         if state is RecoveryState.ABORTING or (self._spec.abort and not state.is_terminal):
-            return abort_recovery(recovery_id, ports, by=self._owner, on_entry=on_entry)
+            read_facts = partial(session.current_facts, plan)
+            return abort_recovery(recovery_id, ports, by=self._owner, read_facts=read_facts, on_entry=on_entry)
 
         def facts_now() -> PlanFacts:
             with suppress(Cancelled):

@@ -112,17 +112,25 @@ class Site(FakeEnvironment, ABC):
         ports = self._recovery_ports(user, plan)
         return run_plan(plan, ports, by=user.name, read_facts=lambda: self._current_facts(user, plan))
 
-    def resume(self, user: User, plan: Plan) -> RecoveryOutcome:
+    def resume(self, user: User, plan: Plan, assume_lost: Sequence[str] = ()) -> RecoveryOutcome:
         return resume_recovery(
             plan.recovery_id,
             self._recovery_ports(user, plan),
             by=user.name,
             force_unlock=True,
+            assume_lost=assume_lost,
             read_facts=lambda: self._current_facts(user, plan),
         )
 
-    def abort(self, user: User, plan: Plan) -> RecoveryOutcome:
-        return abort_recovery(plan.recovery_id, self._recovery_ports(user, plan), by=user.name, force_unlock=True)
+    def abort(self, user: User, plan: Plan, assume_lost: Sequence[str] = ()) -> RecoveryOutcome:
+        return abort_recovery(
+            plan.recovery_id,
+            self._recovery_ports(user, plan),
+            by=user.name,
+            force_unlock=True,
+            assume_lost=assume_lost,
+            read_facts=lambda: self._current_facts(user, plan),
+        )
 
     def _current_facts(self, user: User, plan: Plan) -> PlanFacts:
         return current_plan_facts(plan, self._assess(user, plan.statements, plan.moves))

@@ -420,7 +420,7 @@ def test_abandons_an_unusable_volume_without_starting_etcd(
 
     with pytest.raises(StepFailed, match=message):
         run(plan, ports)
-    abort_recovery(plan.recovery_id, ports, by="me")
+    abort_recovery(plan.recovery_id, ports, by="me", read_facts=lambda: plan.facts)
 
     assert not any("start_etcd" in node.calls for node in planning.plane.nodes)
     assert volumes.bound == ["pv-0", "new-1", "pv-2"]
@@ -439,7 +439,7 @@ def test_abandons_volumes_that_have_less_data_than_the_store(
 
     with pytest.raises(StepFailed, match=r"backups in the store \(revision 5000\)"):
         run(plan, ports)
-    abort_recovery(plan.recovery_id, ports, by="me")
+    abort_recovery(plan.recovery_id, ports, by="me", read_facts=lambda: plan.facts)
 
     assert not any("start_etcd" in node.calls for node in planning.plane.nodes)
     assert volumes.bound == ["new-0", "new-1", "new-2"]
@@ -481,7 +481,7 @@ def test_abort_reverts_the_binding_after_an_api_failure(
     with pytest.raises(StepFailed):
         run(plan, ports)
 
-    abort_recovery(plan.recovery_id, ports, by="me")
+    abort_recovery(plan.recovery_id, ports, by="me", read_facts=lambda: plan.facts)
 
     assert volumes.bound == ["pv-0", "new-1", "pv-2"]
     assert volumes.abandoned == []

@@ -22,6 +22,7 @@ from etcd_dr.cli.output import OutputFormat, Page, PageElement, Screen, draw, hi
 from etcd_dr.cli.parameters import PATH, collect_options, yes_option
 from etcd_dr.cli.platforms import platform_cli
 from etcd_dr.cli.process import whoami
+from etcd_dr.cli.recovery.lost_nodes import assume_lost_option, choose_lost_nodes, keeping_declarations
 from etcd_dr.cli.recovery.outcome import print_outcome, print_past_recovery, user_kubeconfig, with_workloads
 from etcd_dr.cli.recovery.pages import (
     assessment_page,
@@ -71,11 +72,13 @@ from etcd_dr.domain.recovery.execution.journal import (
     parse_plan_file,
     plan_document,
 )
+from etcd_dr.domain.recovery.execution.lost_nodes import has_intact_majority, without_nodes
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.options import PlanSettings, RecoveryPlanOptions
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.method_choice import NO_CHOICE, RecoveryChoice, unattended_recovery_hint
 from etcd_dr.domain.recovery.planning.source_choice import format_restore_point_flags
+from etcd_dr.domain.recovery.steps import Disruption
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.domain.workloads.availability import WorkloadAvailability
 from etcd_dr.errors import Cancelled, EtcdDrError, FileUnreadable, NoUsableMember, RecoveryError, UsageError
@@ -87,16 +90,18 @@ from etcd_dr.workflows.recovery.checks.consent import find_risks, obtain_consent
 from etcd_dr.workflows.recovery.checks.recipients import settle_recipients_to_resume
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
 from etcd_dr.workflows.recovery.drafting import plan_for_later
-from etcd_dr.workflows.recovery.execution.foreign_data import describe_foreign_data, find_nodes_with_foreign_data
+from etcd_dr.workflows.recovery.execution.abort import AbortScope
 from etcd_dr.workflows.recovery.execution.run import (
     RecoveryOutcome,
     abort_recovery,
     find_orphaned_lock,
+    preview_abort,
     read_recovery_outcome,
     release_orphaned_lock,
     resume_recovery,
 )
 from etcd_dr.workflows.recovery.execution.safety_copies import copy_old_data
+from etcd_dr.workflows.recovery.execution.silent_nodes import check_resume
 from etcd_dr.workflows.recovery.planning.choice import parse_plan_choice, parse_statements
 from etcd_dr.workflows.recovery.planning.overview import IDENTITY_FLAG
 from etcd_dr.workflows.recovery.restore import restore_cluster, run_saved_plan
@@ -128,6 +133,7 @@ _trust_recovery_option = click.option(
 class UnfinishedRecoveryOptions:
     recovery_id: str | None
     yes: bool
+    lost: tuple[str, ...]
     force_unlock: bool
     state_dir: Path | None
     no_store_writes: bool
@@ -377,6 +383,7 @@ def _with_consents(
 @click.command("recover resume", cls=Command)
 @_recovery_id_argument
 @yes_option
+@assume_lost_option
 @_force_unlock_option
 @state_dir_option
 @no_store_writes_option
@@ -401,6 +408,9 @@ def resume(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
     Examples:
       # Resume the unfinished recovery
       etcd-dr recover resume
+
+      # Continue without cp3, which has died during the recovery
+      etcd-dr recover resume --assume-lost cp3
 
       # Resume from another machine after the first machine failed
       etcd-dr recover resume --store s3://backups/etcd --force-unlock
@@ -436,8 +446,16 @@ def resume(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
         command = f"etcd-dr recover resume {recovery_id}{format_flags({'--yes': options.yes})}"
         ask = prompter.ask_for_recipients if can_ask else None
         settle_recipients_to_resume(session, position, command=command, ask=ask)
-        ports = session.for_plan(recovery_plan).ports(
-            trust_unsigned=options.trust_unsigned, confirm_manual_step=confirm_manual_step
+        lost = choose_lost_nodes(options.lost, position, session, ports, prompter if can_ask else None)
+        if prior_progress.state is RecoveryState.IN_PROGRESS:
+            all_lost = tuple(check_resume(position, ports, partial(session.current_facts, recovery_plan), lost))
+            remaining_plan = without_nodes(recovery_plan, prior_progress, all_lost)
+            position = RecoveryPosition(remaining_plan, replace(prior_progress, lost_nodes=all_lost))
+        target = session.target.replace(lost_nodes=(*session.target.lost_nodes, *position.progress.lost_nodes))
+        ports = (
+            replace(session, target=target)
+            .for_plan(recovery_plan)
+            .ports(trust_unsigned=options.trust_unsigned, confirm_manual_step=confirm_manual_step)
         )
         if can_ask or (session.stores is not None and session.stores.store.signatures.are_required):
             ports = replace(ports, chosen_files=recovery_plan.chosen_files)  # The plan is confirmed or signed.
@@ -450,6 +468,7 @@ def resume(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
             )
         with (
             hints_for_remaining_nodes(invocation, lambda: recovery_plan),
+            keeping_declarations(lost),
             show_progress(
                 _progress_screen(invocation), recovery_plan, done=prior_progress.done, verbose=options.verbose
             ) as progress,
@@ -460,6 +479,7 @@ def resume(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
                 by=whoami(),
                 read_facts=lambda: session.current_facts(recovery_plan),
                 force_unlock=options.force_unlock,
+                assume_lost=lost,
                 on_entry=progress.show,
             )
         if prior_progress.state.is_terminal:
@@ -486,6 +506,7 @@ def _confirm_resume(invocation: Invocation, position: RecoveryPosition) -> None:
 @click.command("recover abort", cls=Command)
 @_recovery_id_argument
 @yes_option
+@assume_lost_option
 @_force_unlock_option
 @state_dir_option
 @no_store_writes_option
@@ -497,7 +518,8 @@ def abort(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
     """Undo an unfinished recovery.
 
     Undoes the steps in reverse order. The new data is moved aside, the old data is moved back, and the services that
-    were running before are started again. The prompt states what the abort would lose. If the recovery never started,
+    were running before are started again. The abort first checks that it can finish, and the prompt states what it
+    would lose. At the end, it reports whether etcd and Kubernetes are back. If the recovery never started,
     its lock is released. A finished recovery cannot be undone.
 
     Exit status: 64 if the recovery has finished and the cluster is serving requests, or 69 if it has finished and the
@@ -506,6 +528,9 @@ def abort(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
     Examples:
       # Undo the unfinished recovery
       etcd-dr recover abort
+
+      # Undo it without cp3, which has died during the recovery
+      etcd-dr recover abort --assume-lost cp3
     """
     check_hint = hint("To check the recovery's progress first, run:", ShellCommand("etcd-dr recover status"))
     with _open_unfinished(invocation, options) as session:
@@ -536,25 +561,49 @@ def abort(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
             return 0
         recovery_plan = require_plan(recovery_id, ports.journal)
         session.require_nodes(recovery_plan)
+        position = RecoveryPosition(recovery_plan, JournalProgress.of(ports.journal.entries(recovery_id)))
+        read_facts = partial(session.current_facts, recovery_plan)
+        cancellation = session.context.cancellation
+        prompter = Prompter(
+            invocation.stdin, Screen(invocation.stderr), subject=cluster, cancellation=cancellation, retry_command=""
+        )
+        can_ask = invocation.stdin.isatty() and not options.yes
+        lost = choose_lost_nodes(options.lost, position, session, ports, prompter if can_ask else None)
         if not options.yes:
-            position = RecoveryPosition(recovery_plan, JournalProgress.of(ports.journal.entries(recovery_id)))
-            message = _describe_abort(position, session, ports)
+            scope = AbortScope(())
+            if not position.progress.state.is_terminal:
+                scope = preview_abort(recovery_plan, ports, read_facts=read_facts, assume_lost=lost)
+            message = _describe_abort(position, session, scope)
             confirm(invocation, message, cluster=recovery_plan.cluster, yes=False, preview_hint=check_hint)
-        with show_progress(_progress_screen(invocation), recovery_plan, verbose=options.verbose) as progress:
-            ports = replace(ports, on_wait=progress.note_wait)
+        with (
+            keeping_declarations(lost),
+            show_progress(_progress_screen(invocation), recovery_plan, verbose=options.verbose) as progress,
+        ):
             outcome = abort_recovery(
-                recovery_id, ports, by=whoami(), force_unlock=options.force_unlock, on_entry=progress.show
+                recovery_id,
+                replace(ports, on_wait=progress.note_wait),
+                by=whoami(),
+                read_facts=read_facts,
+                force_unlock=options.force_unlock,
+                assume_lost=lost,
+                on_entry=progress.show,
             )
         print_outcome(invocation, session, outcome, verbose=options.verbose)
         return 0
 
 
-def _describe_abort(position: RecoveryPosition, session: RecoverySession, ports: RecoveryPorts) -> str:
-    if foreign_nodes := find_nodes_with_foreign_data(position, ports):
-        description = describe_foreign_data(foreign_nodes, position)
-        return f"aborting recovery {position.plan.recovery_id} loses nothing. {description}"
-    platform = platform_cli(position.plan.platform)
-    return platform.describe_abort(position, is_serving=partial(_may_be_serving, session))
+def _describe_abort(position: RecoveryPosition, session: RecoverySession, scope: AbortScope) -> str:
+    plan = position.plan
+    if description := scope.describe_data_left_in_place(position):
+        return f"aborting recovery {plan.recovery_id} loses nothing. {description}"
+    sentences = [platform_cli(plan.platform).describe_abort(position, is_serving=partial(_may_be_serving, session))]
+    if scope.lost:
+        sentences.append(f"Nothing is undone on {', '.join(scope.lost)}, which must stay switched off")
+    gone = [*scope.lost, *scope.without_old_data]
+    has_moved_data = plan.expected is not None and position.disruption is Disruption.REPLACE
+    if has_moved_data and not has_intact_majority(plan.facts, without=gone):
+        sentences.append("The old cluster has no quorum, so etcd needs another recovery afterward")
+    return ". ".join(sentences)
 
 
 def _may_be_serving(session: RecoverySession) -> bool:

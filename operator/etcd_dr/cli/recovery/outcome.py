@@ -11,19 +11,34 @@ from pathlib import Path
 from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.adapters.local_copies import LocalCopy, find_local_copies
 from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import Page, hint_block
 from etcd_dr.cli.process import cancel_on_signals
 from etcd_dr.cli.recovery.pages import complete_hints
-from etcd_dr.cli.recovery.result_pages import availability_page, local_copies_page, outcome_page, past_recovery_page
+from etcd_dr.cli.recovery.result_pages import (
+    availability_page,
+    current_status_lines,
+    local_copies_page,
+    outcome_page,
+    past_recovery_page,
+)
 from etcd_dr.documents.recovery import CurrentQuorumDocument, RecoveryOutcomeDocument, UnencryptedCopyDocument
+from etcd_dr.domain.recovery.execution.journal import RecoveryState
 from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.reporting.report import with_safety_copies
 from etcd_dr.domain.text import format_duration
 from etcd_dr.errors import NoUsableMember
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.recovery import recoveries_dir
+from etcd_dr.workflows.recovery.after_abort import StateAfterAbort, observe_after_abort
 from etcd_dr.workflows.recovery.applications.check import Waiting, await_workloads, has_workloads
 from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome
 from etcd_dr.workflows.recovery.execution.safety_copies import copy_old_data, nodes_to_copy
 from etcd_dr.workflows.recovery.session import RecoverySession
+
+_KUBERNETES_DOWN_WARNING = hint(
+    "Kubernetes is not back: no API server reports that it is ready. After etcd has quorum, check the nodes:",
+    ShellCommand("etcd-dr doctor"),
+)
 
 
 def print_past_recovery(invocation: Invocation, session: RecoverySession, outcome: RecoveryOutcome) -> int:
@@ -62,6 +77,11 @@ def print_outcome(
     afterward, because it lists the copies.
     """
     outcome = with_workloads(invocation, outcome)
+    after_abort = None
+    if outcome.state is RecoveryState.ABORTED and outcome.ports is not None:
+        after_abort = observe_after_abort(session, outcome, outcome.ports)
+        if after_abort.is_kubernetes_ready is False:
+            outcome = replace(outcome, warnings=(*outcome.warnings, _KUBERNETES_DOWN_WARNING))
     recoveries = recoveries_dir(session.state_dir, session.cluster)
     nodes = nodes_to_copy(outcome)
     page = outcome_page(
@@ -73,14 +93,27 @@ def print_outcome(
         verbose=verbose,
     )
     invocation.note("")
-    invocation.print_text(page)
+    invocation.print_text([page, _state_after_abort_page(invocation, session, after_abort)])
     if nodes:
         invocation.note(f"Copying the old data of {', '.join(nodes)} to this machine. To skip this, press Ctrl-C.")
         outcome = _make_safety_copies(invocation, outcome)
     copies = find_local_copies(recoveries)
     invocation.print_result(
-        _outcome_document(outcome, copies), local_copies_page(copies if nodes else (), verbose=verbose)
+        _outcome_document(outcome, copies, after_abort.etcd if after_abort else None),
+        local_copies_page(copies if nodes else (), verbose=verbose),
     )
+
+
+def _state_after_abort_page(invocation: Invocation, session: RecoverySession, state: StateAfterAbort | None) -> Page:
+    if state is None:
+        return
+    if state.etcd is None:
+        advice = hint("Whether etcd is back is unknown. Check the cluster:", ShellCommand("etcd-dr status"))
+        yield hint_block(invocation.hints.complete(advice), label="")
+    else:
+        yield complete_hints(current_status_lines(session.cluster, state.etcd), invocation.hints.complete)
+    if state.is_kubernetes_ready:
+        yield "Kubernetes is back: an API server is ready", "good"
 
 
 def user_kubeconfig(invocation: Invocation) -> Path | None:

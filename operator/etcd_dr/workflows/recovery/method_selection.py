@@ -16,11 +16,12 @@ from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
 from etcd_dr.domain.recovery.planning.method_order import is_serving_without_data_loss, method_for_new_machines
 from etcd_dr.domain.recovery.planning.planner import build_no_method_error
 from etcd_dr.domain.recovery.planning.remaining_data import missing_source_error
-from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, NothingPossible, RecoveryLocked
+from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, NothingPossible
 from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
 from etcd_dr.workflows.recovery.dialog import CANCELED_WITHOUT_CHANGES, RecoveryDialog, RestoreRequest
 from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.session import RecoverySession
+from etcd_dr.workflows.recovery.unfinished import settle_unfinished_recovery
 from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 _INSPECTION = "inspect the members, the nodes and the store. A machine that is down must time out"
@@ -67,7 +68,7 @@ def inspect_cluster(session: RecoverySession, request: RestoreRequest, dialog: R
         overview = session.assess(request.choice)
     _raise_if_cancelled(session, overview)
     if not request.is_dry_run:  # A dry run reports these problems with its checks.
-        raise_if_locked(overview)
+        overview = settle_unfinished_recovery(session, overview)
         if session.node_error is not None and overview.recommended is None and not request.offers_all_methods:
             raise _node_access_error(session, session.node_error)
     dialog.show_assessment(overview)
@@ -77,15 +78,6 @@ def inspect_cluster(session: RecoverySession, request: RestoreRequest, dialog: R
 def _raise_if_cancelled(session: RecoverySession, overview: RecoveryOverview) -> None:
     if session.context.cancellation.is_cancelled:
         raise Cancelled(CANCELED_WITHOUT_CHANGES, subject=overview.assessment.cluster)
-
-
-def raise_if_locked(overview: RecoveryOverview) -> None:
-    if (lock := overview.lock) is not None:
-        raise RecoveryLocked(
-            f"recovery {lock.recovery_id}, started by {lock.by}, has not finished",
-            subject=overview.assessment.cluster,
-            next_step=lock.resume_or_abort_hint,
-        )
 
 
 def _node_access_error(session: RecoverySession, error: EtcdDrError) -> EtcdDrError:

@@ -19,6 +19,7 @@ from etcd_dr.workflows.recovery.execution.foreign_data import (
     find_nodes_with_foreign_data,
     is_safe_to_undo,
 )
+from etcd_dr.workflows.recovery.execution.silent_nodes import data_by_node, inspect_nodes
 from etcd_dr.workflows.recovery.steps.execution import RecoveryLimits
 from fakes.control_plane import FakeControlPlane, FakeData
 
@@ -47,7 +48,9 @@ def cp3(control_plane):
 
 
 def find(position, control_plane):
-    return find_nodes_with_foreign_data(position, SimpleNamespace(control_plane=control_plane, limits=RecoveryLimits()))
+    ports = SimpleNamespace(control_plane=control_plane, limits=RecoveryLimits())
+    reports = inspect_nodes(position.plan.required_nodes, ports)
+    return find_nodes_with_foreign_data(position, data_by_node(reports))
 
 
 @pytest.mark.parametrize(

@@ -65,5 +65,10 @@ def remaining_wait_seconds(position: RecoveryPosition, entries: Sequence[Journal
         stops = {planned.id for planned in plan.steps if planned.disruption >= Disruption.STOP}
         times = (entry.at for entry in entries if entry.kind is EntryKind.DONE and entry.step in stops)
         down_since = max(times, default=now)
-    elapsed_seconds = max(0.0, (now - down_since).total_seconds())  # Another machine may have recorded the time.
-    return max(0.0, wait_seconds + _NOTICE_SECONDS - elapsed_seconds)
+    return seconds_until_expired(wait_seconds, since=down_since, now=now)
+
+
+def seconds_until_expired(ttl_seconds: int, *, since: datetime, now: datetime) -> float:
+    """Return how long a client may still rely on a lease that it has been unable to renew since the given time."""
+    elapsed_seconds = max(0.0, (now - since).total_seconds())  # Another machine may have recorded the time.
+    return max(0.0, ttl_seconds + _NOTICE_SECONDS - elapsed_seconds)

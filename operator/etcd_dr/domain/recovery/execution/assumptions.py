@@ -73,7 +73,7 @@ class AssumptionCheck:
                 *self._failed_members(),
                 *(self._added_members() if self._will_replace else ()),
             ]
-        return tuple(dict.fromkeys(changes))
+        return tuple(dict.fromkeys([*changes, *self._returned_nodes()]))
 
     def describe_unknowns(self) -> tuple[str, ...]:
         """Describe what could not be observed, although the remaining steps depend on it."""
@@ -86,7 +86,7 @@ class AssumptionCheck:
             if planned.node and planned.node in needed_nodes and now.data == "unseen" != planned.data
         ]
         is_quorum_unknown = self.current.standing == QuorumStatus.CANNOT_TELL != self._planned.standing
-        if is_quorum_unknown and self._will_replace and not self._has_stopped_something and not unknowns:
+        if is_quorum_unknown and self._will_replace and not (self._has_stopped_something or unknowns or self._lost):
             unknowns.append(self._with_problem("it is unknown whether the cluster has quorum", node=""))
         return tuple(unknowns)
 
@@ -107,6 +107,12 @@ class AssumptionCheck:
                 yield f"the data of member {planned.name} now belongs to cluster {now.data}"
             elif now.data != "empty" and _is_behind(now, planned):
                 yield f"the data of member {planned.name} was replaced with other data"
+
+    def _returned_nodes(self) -> Iterator[str]:
+        """Detect a node that was declared lost during the recovery, and that the next steps would leave running."""
+        if self._will_replace:
+            names = [now.name for _, now in self._pairs if now.node in self._lost and now.verdict in _RESPONDING]
+            yield from (f"member {name} was declared lost, but is responding" for name in names)
 
     def _added_members(self) -> Iterator[str]:
         members = self._planned.members
@@ -141,7 +147,7 @@ class AssumptionCheck:
         elif (planned.standing, current.standing) == (
             QuorumStatus.LOST_FOR_GOOD,
             QuorumStatus.MAY_RETURN,
-        ) and not self._has_stopped_something:
+        ) and not (self._has_stopped_something or self._lost):
             yield "enough members have their data again to regain quorum"
 
     def _returned_members(self) -> Iterator[str]:
@@ -153,12 +159,14 @@ class AssumptionCheck:
 
     def _second_cluster(self) -> Iterator[str]:
         """Detect lost members that are running again, if they can form a quorum without the others."""
-        planned_nodes = {node for step in self._plan.steps for node in step.affected_nodes}
+        planned_nodes = {node for step in self._plan.steps for node in step.affected_nodes} - self._lost
         old_members = [member for member in self._planned.members if member.node not in self._plan.new_machines]
         outside = [
-            old for old, now in self._pairs if old.node not in planned_nodes and now.is_running and _has_data(now)
+            old
+            for old, now in self._pairs
+            if old.node not in planned_nodes and now.is_running and _has_data(now) and now.data != self.new_cluster_id
         ]
-        if len(outside) >= quorum_size(len(old_members)) and not all(map(_has_data, outside)):
+        if len(outside) >= quorum_size(len(old_members)) and (self._lost or not all(map(_has_data, outside))):
             names = ", ".join(member.name for member in outside)
             yield f"the lost members {names} are back, and can serve the old data next to the new cluster"
 
@@ -246,7 +254,7 @@ class AssumptionCheck:
             yield "the cluster has lost quorum"
         restarted = {s.node for s in self._plan.steps if isinstance(s, StartEtcd) or s.disruption is Disruption.STOP}
         for planned, now in self._pairs_with_old_data:
-            if self._is_replaced(planned):
+            if self._is_replaced(planned) or (planned.node or planned.name) in self._lost:
                 continue
             is_lost = planned.verdict in _ABLE_TO_SERVE and now.verdict in _UNABLE_TO_SERVE
             has_stopped = planned.verdict == MemberVerdict.ANSWERS != now.verdict and planned.node not in restarted
@@ -265,6 +273,11 @@ class AssumptionCheck:
     @property
     def _planned(self) -> PlanFacts:
         return self.position.plan.facts
+
+    @property
+    def _lost(self) -> set[str]:
+        """The nodes that were declared lost during the recovery. The observation shows them as unreachable."""
+        return set(self.position.progress.lost_nodes)
 
     @property
     def _will_replace(self) -> bool:

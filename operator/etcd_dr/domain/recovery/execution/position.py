@@ -12,7 +12,10 @@ from etcd_dr.domain.recovery.steps import Disruption, FenceWriters, PlanStep, St
 
 @dataclass(frozen=True, slots=True)
 class RecoveryPosition:
-    """The steps of a plan by their state. A step that was interrupted is both started and pending."""
+    """The steps of a plan by their state. A step that was interrupted is both started and pending.
+
+    No step is pending on a node that was declared lost.
+    """
 
     plan: Plan
     progress: JournalProgress
@@ -27,7 +30,7 @@ class RecoveryPosition:
 
     @property
     def pending(self) -> Sequence[PlanStep]:
-        return [step for step in self.plan.steps if step.id not in self.progress.done]
+        return [step for step in self.plan.steps if step.id not in self.progress.done and self._can_run(step)]
 
     @property
     def disruption(self) -> Disruption:
@@ -44,7 +47,7 @@ class RecoveryPosition:
         """The finished stops that a resume repeats, because someone may have started the old cluster again."""
         if self.plan.expected is None or not self.will_remove_data:
             return []
-        return [step for step in self.done if isinstance(step, FenceWriters | StopEtcd)]
+        return [step for step in self.done if isinstance(step, FenceWriters | StopEtcd) and self._can_run(step)]
 
     @property
     def will_remove_data(self) -> bool:
@@ -62,3 +65,6 @@ class RecoveryPosition:
     @property
     def is_verified(self) -> bool:
         return any(isinstance(step, VerifyClusterStep) for step in self.done)
+
+    def _can_run(self, step: PlanStep) -> bool:
+        return step.node not in self.progress.lost_nodes

@@ -41,6 +41,7 @@ from etcd_dr.domain.recovery.execution.journal import (
     StepFacts,
     names_in,
 )
+from etcd_dr.domain.recovery.execution.lost_nodes import describe_lost_nodes, find_endpoints, node_of
 from etcd_dr.domain.recovery.plan import ExpectedCluster, MemberFact, Plan
 from etcd_dr.domain.recovery.reporting.general_advice import general_advice, snapshot_argument
 from etcd_dr.domain.recovery.reporting.platform import StepResults
@@ -184,9 +185,12 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     verification = results.of(VerifyClusterStep)
     if joined := results.of(VerifyJoinedMembers):
         verification = verification | {"joined_members": joined["members"], "voters": joined["voters"]}
+    verification = _without_members_lost_later(verification, plan, entries)
+    joined = _without_members_lost_later(joined, plan, entries)
     fetched = results.of(FetchSnapshot) | results.of(FetchSurvivor)
     other_users = str(results.of(FetchSnapshot).get("other_users") or "")
-    unrecovered = unrecovered_members(plan) if progress.state is RecoveryState.FINISHED else ()
+    is_finished = progress.state is RecoveryState.FINISHED
+    unrecovered = (*unrecovered_members(plan), *_lost_members(plan, progress)) if is_finished else ()
     compared = results.of(ProtectWorkloads).get("workloads")
     is_aborted = progress.state in (RecoveryState.ABORTING, RecoveryState.ABORTED)
     workloads = WorkloadImpact.model_validate_json(str(compared)) if compared and not is_aborted else None
@@ -194,10 +198,13 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     clients = ClientImpact.model_validate_json(str(compared)) if compared else plan.clients
     clients = None if is_aborted else clients
 
+    cluster_facts = results.of(AwaitCluster) | verification | joined
+
     follow_up = [
         *(_changed_password_tasks(fetched) if not is_aborted else ()),
         *(client_summary.follow_up_tasks(clients) if clients is not None else ()),
-        *unrecovered_member_advice(plan, unrecovered, results.of(AwaitCluster) | verification | joined),
+        *unrecovered_member_advice(plan, unrecovered, cluster_facts),
+        *((describe_lost_nodes(progress.lost_nodes),) if is_finished and progress.lost_nodes else ()),
         *rules.urgent_tasks(kubernetes),
         *rules.endpoint_tasks(results),
         *_workload_tasks(workloads, safety_snapshot),
@@ -385,6 +392,31 @@ def unrecovered_members(plan: Plan) -> tuple[MemberFact, ...]:
     stopped = {step.node for step in plan.steps if isinstance(step, StopEtcd)}
     others = (m for m in members if m.name not in names and m.node not in nodes)
     return tuple(m for m in others if m.verdict not in _RUNNING_VERDICTS or m.node in stopped)
+
+
+def _lost_members(plan: Plan, progress: JournalProgress) -> list[MemberFact]:
+    """Return the members that the plan would have recovered, but that were declared lost during the recovery."""
+    members = (
+        m for m in plan.facts.members if node_of(m) in progress.lost_nodes and m not in unrecovered_members(plan)
+    )
+    return [member.model_copy(update={"verdict": MemberVerdict.SAID_LOST.value}) for member in members]
+
+
+def _without_members_lost_later(facts: StepFacts, plan: Plan, entries: Sequence[JournalEntry]) -> StepFacts:
+    """Subtract the members that were declared lost after the verification from its counts of available members."""
+    checks = {step.id: step for step in plan.steps if isinstance(step, VerifyClusterStep | VerifyJoinedMembers)}
+    last = max(
+        (entry for entry in entries if entry.kind is EntryKind.DONE and entry.step in checks),
+        default=None,
+        key=lambda entry: entry.number,
+    )
+    if last is None:
+        return facts
+    lost_then = JournalProgress.of(entries[: last.number]).lost_nodes
+    lost_later = set(JournalProgress.of(entries).lost_nodes).difference(lost_then)
+    count = len({*checks[last.step].contact_points} & {*lost_later, *find_endpoints(plan, lost_later)})
+    counts = {name: facts.get(name) for name in ("members", "joined_members")}
+    return facts | {name: value - count for name, value in counts.items() if isinstance(value, int)}
 
 
 def unrecovered_member_advice(

@@ -25,7 +25,8 @@ from etcd_dr.workflows.readiness.ownership import identify_running_cluster
 from etcd_dr.workflows.readiness.store_checks import raise_if_unreadable
 from etcd_dr.workflows.recovery.check_results import CheckResults
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
-from etcd_dr.workflows.recovery.method_selection import Selection, raise_if_locked
+from etcd_dr.workflows.recovery.method_selection import Selection
+from etcd_dr.workflows.recovery.unfinished import raise_if_locked
 
 CLUSTER_CHECK = "cluster"
 

@@ -5,39 +5,24 @@ A manual restore and a second recovery both leave such data. Its cluster is usua
 
 from __future__ import annotations
 
-from collections.abc import Sequence, Set
+from collections.abc import Mapping, Sequence, Set
 
-from etcd_dr.concurrency import run_all
 from etcd_dr.domain.cluster import INITIAL_REVISION, format_etcd_id, quorum_size
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import aside_suffix
 from etcd_dr.domain.recovery.steps import FenceWriters, PlaceData, PlanStep, SetDataAside, StartEtcd, StopEtcd
-from etcd_dr.errors import NodeError
-from etcd_dr.ports.control_plane import Node
-from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
 
 
-def find_nodes_with_foreign_data(position: RecoveryPosition, ports: RecoveryPorts) -> list[str]:
-    """Inspect the nodes on which an abort would stop or start etcd. The abort reports an unreachable node."""
-    # A plan that reattaches volumes installs unknown data itself.
-    if ports.control_plane is None or position.plan.method is RecoveryMethod.RESERVE:
+def find_nodes_with_foreign_data(position: RecoveryPosition, data_by_node: Mapping[str, DataState]) -> list[str]:
+    """Return those of the nodes on which an abort would stop or start etcd that have someone else's data."""
+    if position.plan.method is RecoveryMethod.RESERVE:  # A plan that reattaches volumes installs unknown data itself.
         return []
     names = {
         step.node for step in position.started if isinstance(step, StopEtcd | StartEtcd | SetDataAside | PlaceData)
     }
-    nodes = [node for node in ports.control_plane.nodes if node.name in names]
-
-    def has_foreign_data(node: Node) -> bool:
-        try:
-            data = node.inspect(deadline=ports.limits.node_deadline).data
-        except NodeError:
-            return False
-        return data is not None and _is_foreign(data, node.name, position)
-
-    results = run_all(has_foreign_data, nodes, limit=ports.limits.parallel_steps)
-    return [node.name for node, is_foreign in zip(nodes, results, strict=True) if is_foreign]
+    return [name for name, data in data_by_node.items() if name in names and _is_foreign(data, name, position)]
 
 
 def is_safe_to_undo(step: PlanStep, foreign_nodes: Sequence[str]) -> bool:

@@ -16,12 +16,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.execution.journal import (
     CONSENTS_FACT,
+    LOST_NODES_FACT,
     NAMELESS_DIGEST_FACT,
     EntryKind,
     JournalEntry,
@@ -30,6 +31,7 @@ from etcd_dr.domain.recovery.execution.journal import (
     RecoveryState,
     StepFacts,
 )
+from etcd_dr.domain.recovery.execution.lost_nodes import describe_lost_nodes, without_nodes
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.reporting.report import (
     RecoveryReport,
@@ -51,7 +53,7 @@ from etcd_dr.errors import (
     StoreError,
     UsageError,
 )
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, format_flags, hint
 from etcd_dr.ports.control_plane import ControlPlane, SchedulingBlocker
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.workflows.defragmentation_record import await_defragmentation
@@ -64,11 +66,7 @@ from etcd_dr.workflows.journal.lock import (
     release_all_locks,
 )
 from etcd_dr.workflows.journal.store import JournalRecorder, OnEntry, require_plan
-from etcd_dr.workflows.recovery.execution.foreign_data import (
-    describe_foreign_data,
-    find_nodes_with_foreign_data,
-    is_safe_to_undo,
-)
+from etcd_dr.workflows.recovery.execution.abort import AbortScope, check_abort, undo_recovery
 from etcd_dr.workflows.recovery.execution.foreign_stores import mark_foreign_copies
 from etcd_dr.workflows.recovery.execution.gate import Gate, ReadPlanFacts
 from etcd_dr.workflows.recovery.execution.kept_files import (
@@ -77,14 +75,18 @@ from etcd_dr.workflows.recovery.execution.kept_files import (
     list_copies,
     list_survivor_copies,
 )
-from etcd_dr.workflows.recovery.execution.run_steps import execute_steps, find_steps_to_undo, undo_steps
+from etcd_dr.workflows.recovery.execution.run_steps import execute_steps, find_steps_to_undo
+from etcd_dr.workflows.recovery.execution.silent_nodes import (
+    advise_on_silent_nodes,
+    advising_on_silent_nodes,
+    check_resume,
+)
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution, RecoveryPorts
 from etcd_dr.workflows.recovery.steps.handlers import check_platform_supports, describe_lasting_changes
 from etcd_dr.workflows.store_writes import STORE_FAILURES
 
 _UNBLOCK_TIMEOUT_SECONDS = 60.0
 _LOCKED_FACT = "locked"
-_FOREIGN_NODES_FACT = "foreign_nodes"
 _NEW_PLAN_HINT = hint("Nothing was changed. To create a new plan, run:", ShellCommand("etcd-dr restore"))
 
 
@@ -129,7 +131,7 @@ def run_plan(
             raise _already_started_error(plan.recovery_id, state)
         gate = Gate(run.execution, read_facts)
         run.start(gate)
-        return run.execute(gate, is_resumed=False)
+        return run.execute(gate, read_facts, is_resumed=False)
 
 
 def resume_recovery(
@@ -139,14 +141,16 @@ def resume_recovery(
     by: str,
     read_facts: ReadPlanFacts,
     force_unlock: bool = False,
+    assume_lost: Sequence[str] = (),
     on_entry: OnEntry = lambda _: None,
 ) -> RecoveryOutcome:
-    """Resume an interrupted recovery.
+    """Resume an interrupted recovery, without the nodes in `assume_lost` and those that were declared lost earlier.
 
     If `force_unlock` is set, the recovery lock is acquired even if another user or machine holds it. If the recovery has
     already finished or been aborted, this function only rewrites the report and releases the lock.
 
-    Raises the same errors as `run_plan`, and UsageError if the recovery is being aborted.
+    Raises the same errors as `run_plan`, and UsageError if the recovery is being aborted or a declaration is false.
+    Raises RecoveryError if the remaining nodes cannot complete the plan.
     """
     plan = require_plan(recovery_id, ports.journal)
     with _open_run(plan, ports, by=by, force_unlock=force_unlock, on_entry=on_entry) as run:
@@ -154,17 +158,19 @@ def resume_recovery(
         if state.is_terminal:
             return run.finalize()
         if state is RecoveryState.ABORTING:
-            raise _already_started_error(recovery_id, state)
+            raise _already_started_error(recovery_id, state, assume_lost)
         done = run.execution.recorder.progress.done
         check_platform_supports([step for step in plan.steps if step.id not in done], ports)
-        gate = Gate(run.execution, read_facts)
-        if state is RecoveryState.NEW:
+        if state is RecoveryState.NEW:  # If a node has been lost, the plan is stale, and a new one is better.
+            gate = Gate(run.execution, read_facts)
             run.start(gate)
-        else:
-            run.check_digest()
-            run.block_scheduling()
-            run.execution.recorder.write(EntryKind.RESUMED, facts=run.origin_facts())
-        return run.execute(gate, is_resumed=state is not RecoveryState.NEW)
+            return run.execute(gate, read_facts, is_resumed=False)
+        run.check_digest()
+        lost = check_resume(run.execution.position, ports, read_facts, assume_lost)
+        run.block_scheduling()
+        run.execution.recorder.write(EntryKind.RESUMED, facts=run.origin_facts(lost))
+        remaining = run.without_lost_nodes()
+        return remaining.execute(Gate(remaining.execution, read_facts), read_facts, is_resumed=True)
 
 
 def read_recovery_outcome(recovery_id: str, journal: JournalStore) -> RecoveryOutcome:
@@ -174,13 +180,29 @@ def read_recovery_outcome(recovery_id: str, journal: JournalStore) -> RecoveryOu
     return RecoveryOutcome(plan, progress.state, compose_report(plan, entries), (), journal.lag, progress)
 
 
+def preview_abort(
+    plan: Plan, ports: RecoveryPorts, *, read_facts: ReadPlanFacts, assume_lost: Sequence[str] = ()
+) -> AbortScope:
+    """Return what an abort would do now, or raise the error with which it would refuse. Nothing is changed."""
+    with ports.workspaces.acquire(plan.recovery_id) as workspace:
+        recorder = JournalRecorder(plan, ports.journal, ports.context, by="")
+        return check_abort(RecoveryExecution(plan, ports, workspace, recorder), read_facts, assume_lost)
+
+
 def abort_recovery(
-    recovery_id: str, ports: RecoveryPorts, *, by: str, force_unlock: bool = False, on_entry: OnEntry = lambda _: None
+    recovery_id: str,
+    ports: RecoveryPorts,
+    *,
+    by: str,
+    read_facts: ReadPlanFacts,
+    force_unlock: bool = False,
+    assume_lost: Sequence[str] = (),
+    on_entry: OnEntry = lambda _: None,
 ) -> RecoveryOutcome:
-    """Undo the steps of a recovery in reverse order.
+    """Undo the steps of a recovery in reverse order, except on the nodes that are declared lost (see `abort.py`).
 
     An interrupted abort can be retried. Changes that cannot be undone, such as a newly saved snapshot, are reported as
-    warnings. Raises the same errors as `run_plan`, and UsageError if the recovery has already finished.
+    warnings. Raises the errors of `run_plan` and `check_abort`, and UsageError if the recovery has already finished.
     """
     release_orphaned_lock(recovery_id, ports)
     plan = require_plan(recovery_id, ports.journal)
@@ -204,7 +226,7 @@ def abort_recovery(
             )
         if state is not RecoveryState.ABORTED:
             check_platform_supports(find_steps_to_undo(run.execution), ports)
-            run.undo()
+            run.undo(read_facts, assume_lost=assume_lost)
         return run.finalize()
 
 
@@ -274,7 +296,8 @@ def _can_abort_without_consent(execution: RecoveryExecution) -> bool:
     return all(step.can_become_stale or step.disruption is Disruption.STOP for step in find_steps_to_undo(execution))
 
 
-def _already_started_error(recovery_id: str, state: RecoveryState) -> UsageError:
+def _already_started_error(recovery_id: str, state: RecoveryState, lost: Sequence[str] = ()) -> UsageError:
+    lost_flags = format_flags({"--assume-lost": list(lost)})
     status = ShellCommand(f"etcd-dr recover status {recovery_id}")
     new_plan = hint(
         "A plan can run only once. To recover again, create a new plan:", ShellCommand("etcd-dr recover plan")
@@ -284,7 +307,7 @@ def _already_started_error(recovery_id: str, state: RecoveryState) -> UsageError
         RecoveryState.ABORTED: ("the recovery was aborted", new_plan),
         RecoveryState.ABORTING: (
             "the recovery is being aborted",
-            hint("Complete the abort:", ShellCommand(f"etcd-dr recover abort {recovery_id}")),
+            hint("Complete the abort:", ShellCommand(f"etcd-dr recover abort {recovery_id}{lost_flags}")),
         ),
     }
     resume = hint("To resume the recovery, run:", ShellCommand(f"etcd-dr recover resume {recovery_id}"))
@@ -338,7 +361,7 @@ def _open_run(
             if lock is not None and lock.is_new:
                 _release_store_lock(plan.recovery_id, ports)
             raise
-        yield _RecoveryRun(RecoveryExecution(plan, ports, workspace, recorder, checked or {}), lock)
+        yield _RecoveryRun(plan, RecoveryExecution(plan, ports, workspace, recorder, checked or {}), lock)
 
 
 @contextmanager
@@ -362,11 +385,18 @@ def _explain_store_errors() -> Iterator[None]:
 class _RecoveryRun:
     """A recovery run that holds the lock on its local workspace.
 
-    If the run uses the store, it also holds the cluster's recovery lock.
+    If the run uses the store, it also holds the cluster's recovery lock. `plan` is the confirmed plan, whereas
+    that of `execution` can lack the lost nodes.
     """
 
+    plan: Plan
     execution: RecoveryExecution
     lock: AcquiredRecoveryLock | None
+
+    def without_lost_nodes(self) -> _RecoveryRun:
+        progress = self.execution.recorder.progress
+        plan = without_nodes(self.plan, progress, progress.lost_nodes)
+        return replace(self, execution=replace(self.execution, plan=plan))
 
     def start(self, gate: Gate) -> None:
         """Check that the plan is still up to date, then write the first journal entry.
@@ -435,37 +465,42 @@ class _RecoveryRun:
                 ),
             )
 
-    def execute(self, gate: Gate, *, is_resumed: bool) -> RecoveryOutcome:
+    def execute(self, gate: Gate, read_facts: ReadPlanFacts, *, is_resumed: bool) -> RecoveryOutcome:
         try:
-            execute_steps(self.execution, gate, is_resumed=is_resumed)
+            with advising_on_silent_nodes(self.execution, read_facts):
+                execute_steps(self.execution, gate, is_resumed=is_resumed)
         except PlanStale as error:
-            raise self._end_stale_run(error) from error
+            raise self._end_stale_run(error, read_facts) from error
         self.execution.recorder.write(EntryKind.FINISHED)
         return self.finalize()
 
-    def undo(self, *, reason: str = "") -> None:
+    def undo(self, read_facts: ReadPlanFacts, *, assume_lost: Sequence[str] = (), reason: str = "") -> None:
         recorder = self.execution.recorder
-        foreign_nodes = find_nodes_with_foreign_data(self.execution.position, self.execution.ports)
-        if recorder.progress.state is not RecoveryState.ABORTING:
-            recorder.write(EntryKind.ABORTING, detail=reason, facts=self.origin_facts())
-        safe_steps = [step for step in find_steps_to_undo(self.execution) if is_safe_to_undo(step, foreign_nodes)]
-        undo_steps(safe_steps, self.execution)
-        facts: StepFacts = {_FOREIGN_NODES_FACT: ", ".join(foreign_nodes)} if foreign_nodes else {}
-        recorder.write(EntryKind.ABORTED, detail=reason, facts=facts)
+        scope = check_abort(replace(self.execution, plan=self.plan), read_facts, assume_lost)
+        if recorder.progress.state is not RecoveryState.ABORTING or set(scope.lost) != set(
+            recorder.progress.lost_nodes
+        ):
+            recorder.write(EntryKind.ABORTING, detail=reason, facts=self.origin_facts(scope.lost))
+        execution = self.without_lost_nodes().execution
+        with advising_on_silent_nodes(execution, read_facts):
+            undo_recovery(scope, execution)
+        if scope.unfinished is not None:
+            recorder.write(EntryKind.STOPPED, detail=scope.unfinished.message)
+            raise scope.unfinished
+        recorder.write(EntryKind.ABORTED, detail=reason, facts=scope.facts)
 
     @property
-    def _foreign_nodes(self) -> list[str]:
-        """The nodes whose data a finished abort has left in place."""
-        names = self.execution.recorder.entries[-1].facts.get(_FOREIGN_NODES_FACT)
-        return str(names).split(", ") if names else []
+    def _abort_result(self) -> AbortScope:
+        """The nodes on which a finished abort has not put the old data back."""
+        return AbortScope.recorded_in(self.execution.recorder.entries[-1])
 
-    def _end_stale_run(self, error: PlanStale) -> PlanStale:
+    def _end_stale_run(self, error: PlanStale, read_facts: ReadPlanFacts) -> PlanStale:
         """Abort the recovery if that only starts what it has stopped. Otherwise, the user decides."""
         execution = self.execution
         if _can_abort_without_consent(execution):
             has_stopped = execution.position.disruption is Disruption.STOP
-            self.undo(reason=error.message)
-            has_restarted = has_stopped and not self._foreign_nodes
+            self.undo(read_facts, reason=error.message)
+            has_restarted = has_stopped and not self._abort_result.foreign
             for warning in self.finalize().warnings:
                 execution.ports.warn(warning)
             next_step = hint(
@@ -479,6 +514,7 @@ class _RecoveryRun:
             execution.recorder.write(EntryKind.STOPPED, detail=error.message)
             next_step = hint(
                 "The recovery is unfinished, and has not acted on this change.",
+                advise_on_silent_nodes(execution, read_facts),
                 error.next_step,
                 "Check the current state of the cluster:",
                 ShellCommand("etcd-dr recover assess"),
@@ -497,8 +533,8 @@ class _RecoveryRun:
         journal = self.execution.ports.journal
         discard_working_files(execution)
         encryption_warnings = encrypt_kept_files(execution)
-        report = with_safety_copies(compose_report(execution.plan, execution.recorder.entries), list_copies(execution))
-        write_report(report, execution.plan, execution.recorder.entries, execution.ports)
+        report = with_safety_copies(compose_report(self.plan, execution.recorder.entries), list_copies(execution))
+        write_report(report, self.plan, execution.recorder.entries, execution.ports)
         warnings = [
             *unblock_scheduling(execution.ports.control_plane),
             *self._lock_warnings(),
@@ -515,10 +551,12 @@ class _RecoveryRun:
                 "journal on this machine is complete."
             )
         progress = execution.recorder.progress
-        return RecoveryOutcome(execution.plan, progress.state, report, tuple(warnings), lag, progress, execution.ports)
+        return RecoveryOutcome(self.plan, progress.state, report, tuple(warnings), lag, progress, execution.ports)
 
-    def origin_facts(self) -> StepFacts:
+    def origin_facts(self, lost: Sequence[str] = ()) -> StepFacts:
         facts: StepFacts = {"place": self.execution.ports.workspaces.location}
+        if lost:
+            facts[LOST_NODES_FACT] = ", ".join(lost)
         if consents := self.execution.ports.consents:
             facts[CONSENTS_FACT] = ", ".join(sorted(consents))
         if self.lock is not None:
@@ -607,11 +645,17 @@ class _RecoveryRun:
                     "state of the cluster:",
                     ShellCommand("etcd-dr doctor"),
                 )
-        if self._foreign_nodes:
+        result = self._abort_result
+        if description := result.describe_data_left_in_place(self.execution.position):
+            yield hint(f"{description}. Check the members:", ShellCommand("etcd-dr recover assess"))
+        if result.without_old_data:
             yield hint(
-                f"{describe_foreign_data(self._foreign_nodes, self.execution.position)}. Check the members:",
-                ShellCommand("etcd-dr recover assess"),
+                f"The old data on {', '.join(result.without_old_data)} no longer exists, so etcd stays stopped there. "
+                "To recover the members, run:",
+                ShellCommand("etcd-dr restore"),
             )
+        if progress.lost_nodes:
+            yield describe_lost_nodes(progress.lost_nodes)
         for path in list_survivor_copies(self.execution):
             yield f"The copy of the surviving member's database is kept at {path}"
         yield from describe_lasting_changes(self.execution)

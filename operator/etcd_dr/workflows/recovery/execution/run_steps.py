@@ -66,7 +66,7 @@ def _admitted_phases(execution: RecoveryExecution, gate: Gate, *, is_resumed: bo
             gate.check_resume()
     pending = _with_lost_inputs(_unfinished_step_ids(execution) | _revoked_step_ids(execution), execution)
     while pending:
-        phase = _group_by_phase([step for step in execution.plan.steps if step.id in pending])[0]
+        phase = group_by_phase([step for step in execution.plan.steps if step.id in pending])[0]
         with _reporting_gate_errors(execution):
             is_admitted = gate.admit(phase)
         if is_admitted:
@@ -99,10 +99,9 @@ def _reporting_gate_errors(execution: RecoveryExecution) -> Iterator[None]:
         ) from error
 
 
-def undo_steps(steps: Sequence[PlanStep], execution: RecoveryExecution) -> None:
-    """Undo the steps in reverse phase order. Raises StepFailed, Cancelled or Busy."""
-    for phase in reversed(_group_by_phase(steps)):
-        _run_phase(phase, execution, undo=True)
+def undo_phase(steps: Sequence[PlanStep], execution: RecoveryExecution) -> None:
+    """Undo the steps of one phase. Raises StepFailed, Cancelled or Busy."""
+    _run_phase(steps, execution, undo=True)
 
 
 def find_steps_to_undo(execution: RecoveryExecution) -> list[PlanStep]:
@@ -112,7 +111,7 @@ def find_steps_to_undo(execution: RecoveryExecution) -> list[PlanStep]:
     return [step for step in execution.plan.steps if step.id in started and handlers[type(step)].undo is not None]
 
 
-def _group_by_phase(steps: Sequence[PlanStep]) -> list[list[PlanStep]]:
+def group_by_phase(steps: Sequence[PlanStep]) -> list[list[PlanStep]]:
     return [list(group) for _, group in groupby(steps, key=lambda step: step.phase)]
 
 

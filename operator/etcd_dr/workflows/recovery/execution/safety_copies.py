@@ -45,7 +45,8 @@ def nodes_to_copy(outcome: RecoveryOutcome) -> list[str]:
     if outcome.ports is None or not copy_recipients(outcome.ports.tools):
         return []
     empty_nodes = {member.node for member in plan.facts.members if member.data == "empty"}
-    return sorted(outcome.report.set_aside.keys() - empty_nodes - outcome.report.safety_copies.keys())
+    skipped_nodes = {*empty_nodes, *outcome.progress.lost_nodes}
+    return sorted(outcome.report.set_aside.keys() - skipped_nodes - outcome.report.safety_copies.keys())
 
 
 def copy_old_data(outcome: RecoveryOutcome, *, is_retry: bool = False) -> RecoveryOutcome:

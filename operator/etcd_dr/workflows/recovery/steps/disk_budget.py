@@ -55,6 +55,7 @@ _REMEDIES = {
 def check_disk_space(step: steps.PreflightStep, execution: RecoveryExecution, checks: CheckResults) -> None:
     """Check that the plan's nodes respond, and that every file system has space for all of its users."""
     names = execution.plan.required_nodes if isinstance(step, steps.Preflight) else ()  # Talos checks its own nodes.
+    names = tuple(name for name in names if name not in execution.recorder.progress.lost_nodes)
     local: Mapping[Area, Location] = {}
     if step.local_bytes_needed or step.database_bytes:
         with checks.attempt(LOCAL_SPACE_CHECK):

@@ -31,6 +31,7 @@ from etcd_dr.errors import (
     EtcdError,
     MemberTimeout,
     MemberUnreachable,
+    NodeUnreachable,
     RecoveryError,
     TlsRefused,
     UsageError,
@@ -335,6 +336,8 @@ class RecoveryExecution:
     # Nodes and members
 
     def node(self, name: str) -> Node:
+        if name in self.recorder.progress.lost_nodes:
+            raise NodeUnreachable("the node was declared lost", subject=name)
         nodes = self.ports.control_plane.nodes if self.ports.control_plane is not None else ()
         for node in nodes:
             if node.name == name:
