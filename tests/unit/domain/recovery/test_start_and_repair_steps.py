@@ -240,13 +240,13 @@ def test_explains_the_outcome_of_declaring_a_new_member_lost(verdict: MemberVerd
     ],
 )
 def test_a_member_joins_with_its_configured_peer_url_if_it_has_one(joining: MemberAssessment, peer_url: str) -> None:
-    assert initial_cluster_for_join(cluster_with_quorum(joining), joining)["cp3"] == (peer_url,)
+    assert initial_cluster_for_join(cluster_with_quorum(joining), joining, joining=[joining])["cp3"] == (peer_url,)
 
 
 def test_initial_cluster_keeps_a_peer_that_has_the_name_of_the_joining_member() -> None:
     joining = with_launch(STOPPED_CP3, member_name="cp2")
 
-    entries = initial_cluster_for_join(cluster_with_quorum(joining), joining)
+    entries = initial_cluster_for_join(cluster_with_quorum(joining), joining, joining=[joining])
 
     assert entries["cp2"] == ("https://cp3:2380",)
     assert entries["cp2-a2"] == ("https://cp2:2380",)

@@ -9,7 +9,7 @@
 - Removing a member cannot be undone, so the planner first checks that the replacement can join. etcd rejects new
   members while a voter is disconnected (server/etcdserver/server.go, mayAddMember), so other failed voters are also
   removed and re-added later. etcd allows only one learner, so the user must first promote or remove any existing
-  learner.
+  learner. Peer URLs that a joining member cannot use are corrected before it is added (`peer_urls.py`).
 """
 
 from __future__ import annotations
@@ -38,6 +38,11 @@ from etcd_dr.domain.recovery.data_loss.histories import diverged_members, replac
 from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
 from etcd_dr.domain.recovery.inspection.new_machines import lost_members
 from etcd_dr.domain.recovery.plan import api_server_nodes
+from etcd_dr.domain.recovery.planning.peer_urls import (
+    correct_peer_urls,
+    describe_peer_url_corrections,
+    describe_unreachable_peers,
+)
 from etcd_dr.domain.recovery.planning.start_and_repair import await_members, initial_cluster_for_join
 from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
@@ -139,6 +144,7 @@ def _build_candidate(
         action = f"add {', '.join(member.node for member in members)} to the cluster"
     lost_voters = ", ".join(m.name for m in _members_to_remove_first(assessment, members))
     removal = f"remove {lost_voters} from the cluster, then " if lost_voters else ""
+    preparation = removal + describe_peer_url_corrections(assessment, members)
     subject = "each member in turn" if len(members) > 1 else "the member"
     is_requested = options.method is RecoveryMethod.REPLACE and options.member == first.name
     terms = _check_preconditions(assessment, members, is_requested=is_requested)
@@ -151,7 +157,7 @@ def _build_candidate(
         **terms.candidate_fields(),
         method=RecoveryMethod.REPLACE,
         target=",".join(m.name for m in members),
-        summary=f"{removal}{action} ({subject} joins as an empty learner and is promoted after it catches up)",
+        summary=f"{preparation}{action} ({subject} joins as an empty learner and is promoted after it catches up)",
         reasons=tuple(m.evidence[-1] for m in members if m.evidence),
         loss=replacement_loss(assessment, first),
         expected_seconds=None if first.is_blank else seconds * len(members),
@@ -226,6 +232,8 @@ def _check_preconditions(
         obstacle = _cluster_obstacle(assessment, member) or _node_obstacle(assessment, member)
         if obstacle:
             return Preconditions(obstacle)
+    if obstacle := describe_unreachable_peers(assessment, members):
+        return Preconditions(obstacle)
     return confirmation + _check_voters_connected(assessment, members) + _check_no_other_learner(assessment, members)
 
 
@@ -413,10 +421,11 @@ class ReplacementSteps:
         self._plan.add(steps.Preflight, node_bytes_needed=needed_bytes, database_bytes=self._database_bytes)
 
     def prepare_cluster(self) -> None:
-        """Add the steps that back up the cluster and remove the members that would prevent others from joining."""
+        """Add the steps that back up the cluster and correct the entries that would prevent others from joining."""
         snapshot_before_replacement(self._plan, self.members)
         for member in self._removed_first:
             _stop_and_remove(self._plan, member, through=self.others)
+        correct_peer_urls(self._plan, self.members)
 
     def add_learner(self, member: MemberAssessment, lost_files: MissingControlPlaneFiles) -> None:
         """Add the steps that turn the member into a learner with no data, and restore the missing files of its node."""
@@ -447,7 +456,9 @@ class ReplacementSteps:
         verify_replaced(self._plan, joined, others=self.others)
 
     def _initial_cluster(self, member: MemberAssessment) -> dict[str, tuple[str, ...]]:
-        return self._joined | initial_cluster_for_join(self._plan.assessment, member, without=self._removed_first)
+        assessment = self._plan.assessment
+        entries = initial_cluster_for_join(assessment, member, joining=self.members, without=self._removed_first)
+        return self._joined | entries
 
 
 def snapshot_before_replacement(plan: StepList, members: Sequence[MemberAssessment]) -> None:

@@ -38,6 +38,12 @@ from etcd_dr.domain.recovery.data_loss.histories import describe_histories
 from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS, Loss
 from etcd_dr.domain.recovery.inspection.quorum_status import counted_voters
 from etcd_dr.domain.recovery.planning.old_members import describe_unstoppable_members
+from etcd_dr.domain.recovery.planning.peer_urls import (
+    correct_peer_urls,
+    describe_peer_url_corrections,
+    describe_unreachable_peers,
+    find_peer_url_corrections,
+)
 from etcd_dr.domain.recovery.planning.step_list import StepList
 from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.text import format_count, singular_or_plural
@@ -94,6 +100,8 @@ def start_candidate(assessment: Assessment, rates: RestoreRates) -> Candidate:
     manually_started = [m for m in assessment.members if m.verdict is MemberVerdict.SAID_INTACT]
     manually_started += [m for m in added if not m.node]
     terms = _check_start_preconditions(assessment, members, manually_started)
+    joining = [m for m in members if m in added]
+    terms += Preconditions(describe_unreachable_peers(assessment, joining))
     summary = "wait for the members to reconnect"
     if terms.required_flags:  # The user must confirm that the uninspected members are intact.
         uninspected = [m for m in assessment.voters if f"--assume-intact {m.name}" in terms.required_flags]
@@ -110,7 +118,7 @@ def start_candidate(assessment: Assessment, rates: RestoreRates) -> Candidate:
             )
         if added:
             actions.append(f"start {_join_names(added)} for the first time to join the cluster")
-        summary = ", and ".join(actions)
+        summary = describe_peer_url_corrections(assessment, joining) + ", and ".join(actions)
     start_etcd = assessment.platform.advice.start_etcd
     doubts = tuple(f"on {m.name}, {doubt}" for m in members if m.replay is not None for doubt in m.replay.doubts)
     return Candidate(
@@ -499,11 +507,12 @@ def recover_members(plan: StepList, candidate: Candidate) -> tuple[list[MemberAs
             )
             wait_reason = "etcd is already running but not responding, so the recovery waits for it"
             plan.add(steps.StartEtcd, node=member.node, why=wait_reason if member.is_unresponsive else start_reason)
+    correct_peer_urls(plan, added)
     for previous, member in zip((None, *added), added, strict=False):
         if previous is not None:
             plan.add(steps.AwaitJoined, node=previous.node)
         plan.start_phase()
-        joins = initial_cluster_for_join(assessment, member)
+        joins = initial_cluster_for_join(assessment, member, joining=added)
         plan.add(
             steps.StartEtcd, node=member.node, joins=joins, why="the member was added to the cluster but never started"
         )
@@ -538,17 +547,22 @@ def free_space_after_start(
 
 
 def initial_cluster_for_join(
-    assessment: Assessment, member: MemberAssessment, *, without: Collection[MemberAssessment] = ()
+    assessment: Assessment,
+    member: MemberAssessment,
+    *,
+    joining: Collection[MemberAssessment],
+    without: Collection[MemberAssessment] = (),
 ) -> dict[str, tuple[str, ...]]:
-    """Return the `--initial-cluster` entries for a joining member.
+    """Return the `--initial-cluster` entries for one of the `joining` members, after `correct_peer_urls`.
 
     Duplicate names get a suffix, because etcd treats entries with the same name as one member. This is safe, because
     etcd validates only the URLs (server/etcdserver/api/membership, ValidateClusterAndAssignIDs).
     """
     joining_name = member.configured_name
     peer_urls = member.launch.peer_urls if member.launch is not None and member.launch.peer_urls else member.peer_urls
+    corrections = find_peer_url_corrections(assessment, joining)
     others = {
-        m.name if m.name != joining_name else f"{m.name}-{format_etcd_id(m.id)}": m.peer_urls
+        m.name if m.name != joining_name else f"{m.name}-{format_etcd_id(m.id)}": corrections.get(m.name, m.peer_urls)
         for m in assessment.members
         if m.id is not None and m.name != member.name and m not in without
     }
