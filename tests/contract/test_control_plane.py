@@ -34,6 +34,7 @@ from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.control_plane_files import NodeControlPlaneFileSource
 from etcd_dr.config.layers import resolve_target
 from etcd_dr.config.load import parse_config
+from etcd_dr.domain.nodes.old_files import OldKind
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.plan import aside_suffix
 from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFileLimits
@@ -209,6 +210,35 @@ class DataContract:
         assert old_files == etcd_files_in(before.getvalue())
         assert any(name.endswith("/member/snap/db") for name in old_files)
         assert any(name.endswith(".wal") for name in old_files)
+
+    def test_lists_exports_and_removes_what_a_recovery_has_left(
+        self, machine: Machine, node: RecoveryNode, files: Path
+    ) -> None:
+        path = str(files / "replaced")
+        node.put_file(path, b"old", mode=0o600)
+        node.replace_file(path, b"new", mode=0o600)
+        node.stop_etcd()
+        database = machine.database()
+        built = machine.build_data_directory()
+        node.set_data_aside()
+        node.place_data(built)
+        node.revert_data()
+        node.stage_data(built)
+
+        listed = {item.kind: item for item in node.list_old_files([path]) if item.recovery_id == node.id}
+
+        assert listed.keys() == {OldKind.ABANDONED_DATA, OldKind.WORKING_COPY, OldKind.FILE}
+        assert all(item.size_bytes and not item.obstacle and not item.is_blank for item in listed.values())
+        archive = io.BytesIO()
+        node.export_old_files(listed[OldKind.ABANDONED_DATA], archive.write)
+        assert any(name.endswith("/member/snap/db") for name in etcd_files_in(archive.getvalue()))
+        with pytest.raises(NodeFault, match="changed"):
+            node.remove_old_files(replace(listed[OldKind.FILE], versions=("earlier",)))
+        for item in 2 * list(listed.values()):
+            node.remove_old_files(item)
+        assert all(item.recovery_id != node.id for item in node.list_old_files([path]))
+        assert machine.database() == database
+        assert node.read(path) == b"new"
 
     def test_reads_the_records_and_the_wal_position_of_intact_data(self, machine: Machine, node: RecoveryNode) -> None:
         """The WAL always reaches the database's applied index, which is how a truncated WAL is recognized."""

@@ -24,6 +24,7 @@ import tarfile
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -32,6 +33,7 @@ from etcd_dr.domain.members.observation import ClockReading
 from etcd_dr.domain.nodes.api_server_setup import ApiServerSetup
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.domain.nodes.installation import Installation, UpgradeBackup
+from etcd_dr.domain.nodes.old_files import OldFiles, OldKind, parse_old_name
 from etcd_dr.domain.nodes.report import DiskSpace, NodeReport
 from etcd_dr.domain.recovery.plan import aside_suffix
 from etcd_dr.domain.stored_membership import StoredMembers
@@ -405,6 +407,49 @@ class FakeNode:
             return True
 
         return self._call("revert_data", deadline, revert)
+
+    def list_old_files(self, replaced: Collection[str], *, deadline: float) -> Sequence[OldFiles]:
+        def is_listed(files: OldFiles) -> bool:
+            [path] = files.paths
+            return path not in self.files or path.rpartition(".etcd-dr-")[0] in replaced
+
+        return self._call("list_old_files", deadline, lambda: list(filter(is_listed, self._old_files())))
+
+    def _old_files(self) -> dict[OldFiles, Callable[[], object]]:
+        """Return each item with the function that deletes it."""
+        prefix = f"{self._directory()}.etcd-dr-"
+        contents: list[tuple[str, object, Callable[[], object]]] = [
+            *((prefix + name, data, partial(self.aside.pop, name)) for name, data in self.aside.items()),
+            *((f"{prefix}{d.placed_by}-abandoned", d, partial(self.abandoned.remove, d)) for d in self.abandoned),
+            *((f"{prefix}{name}.partial-staged", s, partial(self.staged.pop, name)) for name, s in self.staged.items()),
+            *((path, body, partial(self.files.pop, path)) for path, body in self.files.items()),
+        ]
+        items = {}
+        for path, content, delete in contents:
+            if (name := parse_old_name(path, is_directory=path not in self.files)) is not None:
+                is_blank = name.kind is OldKind.FILE and content == self.files.get(path.rpartition(".etcd-dr-")[0])
+                version = hashlib.sha256(repr(content).encode()).hexdigest()
+                files = OldFiles(self._name, (path,), name.recovery_id, name.kind, 4096, "", is_blank, (version,))
+                items[files] = delete
+        return items
+
+    def old_data(self, files: OldFiles) -> FakeData:
+        if files.kind is OldKind.DATA:
+            return self.aside[files.recovery_id]
+        return next(data for data in self.abandoned if data.placed_by == files.recovery_id)
+
+    def export_old_files(self, files: OldFiles, write: Write, *, deadline: float) -> None:
+        self._call("export_old_files", deadline, lambda: write(self._archive(self.old_data(files))))
+
+    def remove_old_files(self, files: OldFiles, *, deadline: float) -> None:
+        def remove() -> None:
+            for current, delete in self._old_files().items():
+                if current == files:
+                    delete()
+                elif current.paths == files.paths:
+                    raise NodeFault("it has changed since it was checked", subject=self._name)
+
+        self._call("remove_old_files", deadline, remove)
 
     def read_file(self, path: str, *, limit_bytes: int, deadline: float) -> bytes | None:
         def read() -> bytes | None:

@@ -12,9 +12,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from etcd_dr.domain.nodes.old_files import OldFiles, OldKind
 from etcd_dr.domain.recovery.reporting.report import ENCRYPTED_SUFFIX
 
 _LOCK_FILE = ".held"
+_DIRECTORIES = ("copies", "source", "built", "verify")
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +31,26 @@ class LocalCopy:
     @property
     def is_encrypted(self) -> bool:
         return self.path.suffix == ENCRYPTED_SUFFIX
+
+    def as_old_files(self) -> OldFiles:
+        area = self.path.relative_to(self.directory).parts[0]
+        is_source = area == "source" and self.path.name.removesuffix(ENCRYPTED_SUFFIX) == "snapshot.db"
+        is_complete_copy = area == "copies" and not self.path.name.startswith(".")
+        inner_paths = self.path.rglob("*") if self.path.is_dir() else ()
+        parents = (self.directory.parent, self.directory, self.path.parent)
+        link = next((path for path in (*parents, self.path, *inner_paths) if path.is_symlink()), None)
+        obstacle = f"{link} is a symbolic link" if link is not None else ""
+        if area not in _DIRECTORIES:
+            obstacle = "no recovery has created it"
+        return OldFiles(
+            node="",
+            paths=(str(self.path),),
+            recovery_id=self.recovery_id,
+            kind=OldKind.DATA if is_source or is_complete_copy else OldKind.WORKING_COPY,
+            size_bytes=self.size_bytes,
+            obstacle=obstacle,
+            is_encrypted=self.is_encrypted,
+        )
 
 
 def find_local_copies(recoveries: Path) -> list[LocalCopy]:

@@ -85,6 +85,12 @@ COMMANDS = {
     "recover status": Entry("recovery.commands:status", "Show the progress of recoveries.", _CLUSTER),
     "recover resume": Entry("recovery.commands:resume", "Resume an interrupted recovery.", _RECOVERY),
     "recover abort": Entry("recovery.commands:abort", "Undo an unfinished recovery.", _RECOVERY),
+    "recover undo": Entry("recovery.undo:undo", "Undo a finished restore or rebuild.", _RECOVERY),
+    "recover clean": Entry(
+        "recovery.clean:clean",
+        "Delete the old data that recoveries have left.",
+        _CLUSTER | Uses.IDENTITY | Uses.VERIFIED_TLS,
+    ),
     "recover unblock-pods": Entry("pods.block_pods:release", "Release the hold on a StatefulSet.", _CLUSTER),
     "objects": Entry("groups:objects", "Inspect and restore individual Kubernetes objects."),
     "objects list": Entry(

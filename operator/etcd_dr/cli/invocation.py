@@ -73,6 +73,7 @@ class _InvocationCache:
     selection_warnings: list[str] = field(default_factory=list)
     damaged_sources: dict[str, Document] = field(default_factory=dict)
     new_node_flags: Sequence[str] = ()
+    state_dir_flags: Sequence[str] = ()
     lacks_identity: bool = False
     backup: SpecifiedBackup | None = None
 
@@ -129,7 +130,8 @@ class Invocation:
             release.hint_options(options) if release is not None else options,
             etcdctl_flags=self._etcdctl_flags(),
             has_endpoints_variable="ETCDCTL_ENDPOINTS" in self.environment,
-            flags_by_command=dict.fromkeys(_PLANNING_COMMANDS, self._cache.new_node_flags),
+            flags_by_command=dict.fromkeys(_PLANNING_COMMANDS, self._cache.new_node_flags)
+            | dict.fromkeys(("recover clean", "recover undo"), self._cache.state_dir_flags),
             has_configuration=has_configuration(self.process),
             lacks_identity=self._cache.lacks_identity,
             backup=self._cache.backup,
@@ -147,6 +149,10 @@ class Invocation:
 
     def add_to_hints(self, ssh_nodes: Sequence[str]) -> None:
         self.options.ssh_node = list(ssh_nodes)
+
+    def add_state_dir_to_hints(self, flags: Sequence[str]) -> None:
+        """Record the --state-dir option for the commands that use the files of a recovery that has ended."""
+        self._cache.state_dir_flags = flags
 
     def add_new_nodes_to_hints(self, values: Sequence[str]) -> None:
         self._cache.new_node_flags = [f"--new-node {shlex.quote(value)}" for value in values]

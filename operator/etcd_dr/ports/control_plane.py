@@ -18,7 +18,7 @@ protocol, which a platform either implements completely or omits:
 The following rules apply to `Node` and to the optional protocols:
 
 - Every operation is idempotent. Repeating an interrupted call completes it, even if the process was killed.
-- Only staged data is deleted. Data directories are renamed, and manifests are moved instead of edited.
+- Only `remove_old_files` deletes anything but staged data. Data directories are renamed, and manifests are moved instead of edited.
 - Names are derived from `recovery_id`, so two recoveries never use the same name.
 - Failures raise NodeUnreachable (including timeouts), NodeDenied (including host key problems) or NodeFault.
 - For NodeFault, `context["said"]` contains the end of the command's output, and `context["reason"]` is `disk-full` if
@@ -38,6 +38,7 @@ from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.nodes.etcd import DataState, SettingsTrial
 from etcd_dr.domain.nodes.installation import Installation
 from etcd_dr.domain.nodes.leftover_data import LeftoverSearch
+from etcd_dr.domain.nodes.old_files import OldFiles
 from etcd_dr.domain.nodes.report import DiskSpace, NodeReport, UnmetNeeds
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.ports.kubernetes import ApiAccess
@@ -238,6 +239,18 @@ class Node(InspectableNode, ComparableNode, Protocol):
         The data that `place_data` installed is renamed with the suffix `-abandoned` instead of being deleted. Staged
         data is discarded. etcd must be stopped.
         """
+
+    def list_old_files(self, replaced: Collection[str], *, deadline: float) -> Sequence[OldFiles]:
+        """Return what all recoveries have left next to etcd's data, its configuration file and the `replaced` files.
+
+        Nothing is changed. Raises NodeFault if it is unknown where etcd keeps its data.
+        """
+
+    def export_old_files(self, files: OldFiles, write: Write, *, deadline: float) -> None:
+        """Stream listed directories to `write` as a tar archive, under their names without the recovery's suffix."""
+
+    def remove_old_files(self, files: OldFiles, *, deadline: float) -> None:
+        """Permanently delete listed files. Raises NodeFault instead if they have changed or now have an obstacle."""
 
     def member_files(self, *, deadline: float) -> MemberFiles:
         """Open this node's etcd data files for reading. All reads must finish within `deadline` seconds."""

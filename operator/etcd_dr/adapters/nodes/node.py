@@ -17,7 +17,7 @@ from pathlib import Path, PurePosixPath
 from typing import Any, ClassVar, Generic, TypeVar
 
 from etcd_dr.adapters.etcd_settings import config_to_join
-from etcd_dr.adapters.nodes import scripts
+from etcd_dr.adapters.nodes import old_files, scripts
 from etcd_dr.adapters.nodes.data_directory import DataDirectory
 from etcd_dr.adapters.nodes.inspection import NodeProbe
 from etcd_dr.adapters.nodes.leftover_search import search_leftovers
@@ -32,6 +32,7 @@ from etcd_dr.domain.health.log_causes import has_served
 from etcd_dr.domain.members.member_records import FILES, MemberRecords
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig, SettingsTrial
 from etcd_dr.domain.nodes.leftover_data import LeftoverSearch
+from etcd_dr.domain.nodes.old_files import OldFiles
 from etcd_dr.domain.nodes.report import DiskSpace, NodeReport, UnmetNeeds
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.errors import NodeError, NodeFault, UsageError
@@ -282,6 +283,18 @@ class ShellNode(Generic[ServiceT]):
     def revert_data(self, *, recovery_id: str, deadline: float) -> bool:
         return self._open_service(deadline, recovery_id).data_directory().revert()
 
+    def list_old_files(self, replaced: Collection[str], *, deadline: float) -> Sequence[OldFiles]:
+        service = self._open_service(deadline)
+        return old_files.list_old_files(service.session, _launch_unless_without_etcd(service), replaced)
+
+    def export_old_files(self, files: OldFiles, write: Write, *, deadline: float) -> None:
+        session = NodeSession.start(self._shell, deadline=deadline)
+        old_files.export_old_files(replace(session, stall_seconds=deadline), files, write)
+
+    def remove_old_files(self, files: OldFiles, *, deadline: float) -> None:
+        service = self._open_service(deadline)
+        old_files.remove_old_files(service.session, _launch_unless_without_etcd(service), files)
+
     def member_files(self, *, deadline: float) -> ShellMemberFiles:
         return self._open_service(deadline).data_directory().files()
 
@@ -374,6 +387,15 @@ class FencingShellNode(ShellNode[FencingServiceT], FencingNode, CheckableNode, S
 
     def lift_fence(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
         return self._open_service(deadline, recovery_id).lift_fence()
+
+
+def _launch_unless_without_etcd(service: EtcdService) -> LaunchConfig | None:
+    launch, _ = service.read_launch()
+    if launch is None:
+        report = service.inspect(NodeProbe(service.session, is_for_doctor=False))
+        if not report.is_api_server_only:
+            raise service.session.fault(report.unknown_launch_message)
+    return launch
 
 
 def _config_file(service: EtcdService) -> str:

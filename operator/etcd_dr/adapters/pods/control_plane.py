@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import re
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
@@ -33,6 +33,7 @@ from etcd_dr.adapters.pods.utility_pod import (
 )
 from etcd_dr.config.connections import ControlPlaneSection, PodsSection
 from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig, parse_flags, raise_if_forces_new_cluster
+from etcd_dr.domain.nodes.old_files import OldFiles
 from etcd_dr.domain.nodes.report import DiskSpace, NodeReport
 from etcd_dr.domain.pods.probes import member_liveness_seconds
 from etcd_dr.domain.pods.reports import with_statefulset
@@ -204,6 +205,16 @@ class PodNode(FetchingPod["PodService"]):
         if problem := self._open_service(deadline).mount_problem:
             raise NodeFault(problem, subject=self.name)
         super().export_old_data(write, recovery_id=recovery_id, deadline=deadline)
+
+    def list_old_files(self, replaced: Collection[str], *, deadline: float) -> Sequence[OldFiles]:
+        service = self._open_service(deadline)
+        if service.mount_problem:
+            raise NodeFault(service.mount_problem, subject=self.name)
+        return () if service.has_no_volume else super().list_old_files(replaced, deadline=deadline)
+
+    def remove_old_files(self, files: OldFiles, *, deadline: float) -> None:
+        self.utility_shell.needs_write_access = True
+        super().remove_old_files(files, deadline=deadline)
 
     def stop_if_failing(self, *, deadline: float) -> None:
         """If etcd is not running, replace its pod with a pod that is blocked by a scheduling gate.

@@ -105,6 +105,7 @@ def open_session(
 
     with ExitStack() as stack:
         state_dir_flags = [f"--state-dir {shlex.quote(str(state_dir))}"] if state_dir is not None else []
+        invocation.add_state_dir_to_hints(state_dir_flags)
         flags = [*resume_flags, "--no-store-writes"] if no_store_writes else resume_flags
         stack.enter_context(_add_flags_to_hints(state_dir_flags, flags))
         context = invocation.context(stack.enter_context(cancel_on_signals()), with_events=False)

@@ -127,11 +127,6 @@ _NEXT_STEPS: Mapping[str, str] = {
         "again. List the PVCs:",
         ShellCommand("{claims}"),
     ),
-    "recovery.set_aside": hint(
-        "Old data directories use disk space and still contain all Secrets from the time of their last use. If you "
-        "no longer need the directories, delete them while etcd is running in the pod:",
-        ShellCommand("{remove}"),
-    ),
 }
 _DELETED_FILES_HINT = hint(
     "Do not delete the pod. etcd exits within 30 s if one of its directories is missing. Recreate the directories "
@@ -197,7 +192,6 @@ def _hint_commands(report: StatefulSetReport, node: NodeReport, finding: Finding
         if finding.about.startswith("/")
         else [settings.get(f"{prefix}cert-file", "") for prefix in ("", "peer-")]
     )
-    old_directories = (f"/proc/1/root{path}" for path in (node.data.moved_by_recoveries if node.data else ()))
     debug = ("debug", pod, "--profile=general", "--image=debian:12-slim", f"--target={container}")
     directories = shlex.join(
         f"/proc/1/root{node.data.directory if node.data else ''}/member/{part}" for part in ("snap", "wal")
@@ -212,7 +206,6 @@ def _hint_commands(report: StatefulSetReport, node: NodeReport, finding: Finding
         "df": kubectl("patch", "pvc", claim or "CLAIM", "-p", resize_patch),
         "certs": "\n".join(dict.fromkeys(_show_certificate(report, path) or describe for path in files)),
         "ca": _show_certificate(report, settings.get("trusted-ca-file", "")) or describe,
-        "remove": kubectl(*debug, "--", "rm", "-rf", *old_directories),
         "rescue": kubectl(
             *debug, "-c", "rescue", "--", "sh", "-c", f"mkdir -p {directories}; {_COPY_OPEN_DATABASE}; sleep 1d"
         ),

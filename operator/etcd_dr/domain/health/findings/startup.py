@@ -63,7 +63,7 @@ def fences(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
         "recovery.set_aside",
         "info",
         "Disk usage grows after each recovery.",
-        "etcd-dr never deletes old data directories. Delete them manually when you no longer need them.",
+        "A recovery never deletes old data. When you no longer need it, run `etcd-dr recover clean`.",
         "Directories next to the data directory that were renamed by a recovery.",
     )
 )
@@ -81,7 +81,7 @@ def old_data_directories(_: HostsObservation, node: NodeReport) -> Iterator[Rule
             hint(
                 "Old data directories use disk space and contain every Secret that existed when they were last "
                 "used. When you no longer need the directories, delete them:",
-                ShellCommand(node.command("rm -rf " + " ".join(directories))),
+                ShellCommand("etcd-dr recover clean"),
             ),
             evidence={"directories": comma_separated(directories)},
         )

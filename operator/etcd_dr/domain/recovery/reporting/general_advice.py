@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.execution.journal import StepFacts
-from etcd_dr.domain.recovery.plan import Plan, aside_suffix
+from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.retention.policy import SAFETY_SNAPSHOT_PROTECTION
 from etcd_dr.hints import ShellCommand, hint
 
@@ -29,9 +29,9 @@ def general_advice(
         )
     yield from get_platform(plan.platform).reporting.new_machine_advice(plan)
     if has_old_data:
-        yield (
-            "After the cluster has been stable for a few days, delete the old data on the nodes. The old data is kept "
-            f"next to the new data, with the suffix .{aside_suffix(plan.recovery_id)}."
+        yield hint(
+            "After the cluster has been stable for a few days, delete the old data:",
+            ShellCommand("etcd-dr recover clean"),
         )
 
 

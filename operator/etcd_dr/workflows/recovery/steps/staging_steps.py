@@ -75,8 +75,8 @@ def discard_on_node(name: str, execution: RecoveryExecution) -> StepFacts:
         execution.node(name).discard_staged(recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline)
     except NodeError as error:
         execution.ports.warn(
-            f"an unencrypted copy of the new data may remain on {name} ({error.message}). Delete the directories "
-            f"named *.etcd-dr-{execution.recovery_id}.partial-* next to or inside etcd's data directory."
+            f"an unencrypted copy of the new data may remain on {name} ({error.message}). To delete it after the "
+            f"recovery, run `etcd-dr recover clean {execution.recovery_id}`."
         )
         return {"not_deleted": error.message}
     return {}

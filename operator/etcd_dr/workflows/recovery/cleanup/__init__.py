@@ -1,0 +1,1 @@
+"""Deletes the old data that recoveries have left, if it also exists elsewhere."""
