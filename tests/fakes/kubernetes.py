@@ -169,6 +169,7 @@ class FakeApiServer:
                 "kube-system",
                 name,
                 reason if heartbeats.get(node, 0) > since else f"node {node} has not reported its status",
+                node,
             )
             for name, (node, reason) in sorted(self._cluster.operators.items())
         )

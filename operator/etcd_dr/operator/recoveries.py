@@ -78,6 +78,7 @@ from etcd_dr.wiring.recovery_session import ConfiguredRecoverySession
 from etcd_dr.wiring.stores import layout_of, open_target_store
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.recovery.applications.check import await_workloads
+from etcd_dr.workflows.recovery.applications.lost_pods import release_lost_pods
 from etcd_dr.workflows.recovery.execution.run import (
     RecoveryOutcome,
     abort_recovery,
@@ -468,6 +469,8 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
             outcome = run_plan(plan, ports, by=self._owner, read_facts=facts_now, on_entry=on_entry)
         else:
             outcome = resume_recovery(recovery_id, ports, by=self._owner, read_facts=facts_now, on_entry=on_entry)
+        if not state.is_terminal:
+            outcome = release_lost_pods(outcome)
         kubeconfig = os.environ.get("KUBECONFIG")
         return copy_old_data(await_workloads(outcome, kubeconfig=Path(kubeconfig) if kubeconfig else None))
 

@@ -74,6 +74,7 @@ from etcd_dr.domain.recovery.execution.journal import (
 )
 from etcd_dr.domain.recovery.execution.lost_nodes import has_intact_majority, without_nodes
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
+from etcd_dr.domain.recovery.lost_machines import machines_to_confirm, power_off_consents, power_off_statement
 from etcd_dr.domain.recovery.options import PlanSettings, RecoveryPlanOptions
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.method_choice import NO_CHOICE, RecoveryChoice, unattended_recovery_hint
@@ -461,8 +462,9 @@ def resume(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
             ports = replace(ports, chosen_files=recovery_plan.chosen_files)  # The plan is confirmed or signed.
         if invocation.stdin.isatty():
             if can_ask:
-                _confirm_resume(invocation, position)
+                consents = _confirm_resume(invocation, position, lost_before=prior_progress.lost_nodes)
                 ports = _with_consents(session, position, ports, prompter)
+                ports = replace(ports, consents=ports.consents | consents)
             ports = platform_cli(recovery_plan.platform).confirm_changed_identities(
                 prompter, recovery_plan, ports, done=prior_progress.done
             )
@@ -489,18 +491,27 @@ def resume(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
         return 0
 
 
-def _confirm_resume(invocation: Invocation, position: RecoveryPosition) -> None:
+def _confirm_resume(
+    invocation: Invocation, position: RecoveryPosition, *, lost_before: Sequence[str]
+) -> frozenset[str]:
+    """Return the consents that the confirmation includes."""
     plan = position.plan
     has_changes = position.disruptive_steps or restored_files_list(position.pending) or plan.chosen_files
     if position.progress.state not in (RecoveryState.NEW, RecoveryState.IN_PROGRESS) or not has_changes:
-        return
+        return frozenset()
     draw(Screen(invocation.stderr), remaining_changes_page(position), "")
     if plan.chosen_files:
         flags = escape_unprintable(format_flags({"--restore-file": plan.chosen_files}))
         draw(Screen(invocation.stderr), f"The recovery was started with{flags}.", "")
+    offered = machines_to_confirm(plan, lost_before)
+    machines = [name for name in machines_to_confirm(plan, position.progress.lost_nodes) if name not in offered]
+    if machines:
+        offer = f"{power_off_statement(machines)} If you are not sure, resume with --yes, which leaves those pods."
+        draw(Screen(invocation.stderr), hint_block(offer, label="", style="doubtful"), "")
     abort_hint = hint("To cancel the recovery instead, run:", ShellCommand(f"etcd-dr recover abort {plan.recovery_id}"))
     message = "The cluster is inspected again before anything is stopped or replaced"
     confirm(invocation, message, cluster=plan.cluster, yes=False, preview_hint=abort_hint)
+    return power_off_consents(machines)
 
 
 @click.command("recover abort", cls=Command)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -31,6 +31,7 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.recovery import recoveries_dir
 from etcd_dr.workflows.recovery.after_abort import StateAfterAbort, observe_after_abort
 from etcd_dr.workflows.recovery.applications.check import Waiting, await_workloads, has_workloads
+from etcd_dr.workflows.recovery.applications.lost_pods import has_lost_pods, release_lost_pods
 from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome
 from etcd_dr.workflows.recovery.execution.safety_copies import copy_old_data, nodes_to_copy
 from etcd_dr.workflows.recovery.session import RecoverySession
@@ -76,7 +77,7 @@ def print_outcome(
     Text is printed before the copies are made, so that the user can start on the remaining tasks. A document is printed
     afterward, because it lists the copies.
     """
-    outcome = with_workloads(invocation, outcome)
+    outcome = with_workloads(invocation, _with_released_pods(invocation, outcome))
     after_abort = None
     if outcome.state is RecoveryState.ABORTED and outcome.ports is not None:
         after_abort = observe_after_abort(session, outcome, outcome.ports)
@@ -120,18 +121,36 @@ def user_kubeconfig(invocation: Invocation) -> Path | None:
     return Path(files) if (files := invocation.environment.get("KUBECONFIG")) else None
 
 
+def _with_released_pods(invocation: Invocation, outcome: RecoveryOutcome) -> RecoveryOutcome:
+    if not has_lost_pods(outcome):
+        return outcome
+    notice = "Releasing the pods of the lost machines. Kubernetes needs about a minute to find a machine unreachable."
+    return _run_skippable(invocation, outcome, notice, partial(release_lost_pods, outcome))
+
+
 def with_workloads(invocation: Invocation, outcome: RecoveryOutcome) -> RecoveryOutcome:
-    """Wait for the workloads. Ctrl-C skips only the wait, but any other signal also cancels the work that follows."""
+    """Wait for the workloads, and add their state to the outcome."""
     ports = outcome.ports
     if ports is None or not has_workloads(outcome):
         return outcome
     limit = format_duration(ports.limits.workloads_deadline)
-    announce = partial(invocation.note, f"Waiting for the workloads, for up to {limit}. To skip this, press Ctrl-C.")
+    wait = partial(await_workloads, outcome, kubeconfig=user_kubeconfig(invocation))
+    return _run_skippable(invocation, outcome, f"Waiting for the workloads, for up to {limit}.", wait)
+
+
+def _run_skippable(
+    invocation: Invocation, outcome: RecoveryOutcome, notice: str, wait: Callable[..., RecoveryOutcome]
+) -> RecoveryOutcome:
+    """Call `wait` with `waiting`. Ctrl-C skips only this wait, but any other signal also cancels the work that follows."""
+    ports = outcome.ports
+    if ports is None:
+        return outcome
+    announce = partial(invocation.note, f"{notice} To skip this, press Ctrl-C.")
     with cancel_on_signals() as switch:
         if ports.context.cancellation.is_cancelled:
             switch.cancel(signal.SIGINT.name)
         waiting = Waiting(ports.context.with_cancellation(switch), CancellablePause(switch), announce)
-        outcome = await_workloads(outcome, kubeconfig=user_kubeconfig(invocation), waiting=waiting)
+        outcome = wait(waiting=waiting)
     if switch.is_cancelled and switch.reason != signal.SIGINT.name:
         signal.raise_signal(signal.Signals[switch.reason])
     return outcome

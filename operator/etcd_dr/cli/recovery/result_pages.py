@@ -70,7 +70,7 @@ def outcome_page(
     rows: list[tuple[str, Cell]] = []
     if is_finished:
         rows += _state_rows(outcome)
-        rows += _result_rows(report, is_loss_shown=is_loss_shown)
+        rows += _result_rows(report, is_loss_shown=is_loss_shown, has_grown=outcome.plan.only_adds_members)
     if verbose:
         rows += _detail_rows(report)
     yield key_value_table([*rows, ("report", (report_path, "whole"))])
@@ -122,11 +122,11 @@ def _outcome_headline(outcome: RecoveryOutcome) -> tuple[str, str]:
         return f"the control plane of {plan.cluster} is recovered, but a webhook rejects new pods", "doubtful"
     if any(difference.code == VERSION_DIFFERS and difference.hinders for difference in plan.surroundings):
         return f"{plan.cluster} is recovered, but its data and its control plane have different versions", "doubtful"
-    return _verified_headline(plan.cluster, report.availability)
+    return _verified_headline(plan.cluster, report.availability, has_grown=plan.only_adds_members)
 
 
-def _verified_headline(cluster: str, availability: WorkloadAvailability | None) -> tuple[str, str]:
-    headline = f"{cluster} is recovered and verified"
+def _verified_headline(cluster: str, availability: WorkloadAvailability | None, *, has_grown: bool) -> tuple[str, str]:
+    headline = f"{cluster} has grown and is verified" if has_grown else f"{cluster} is recovered and verified"
     if availability is None or not availability.missing:
         return headline, "good"
     workloads = format_count(len(availability.missing), "workload is", "workloads are")
@@ -142,6 +142,8 @@ def _state_rows(outcome: RecoveryOutcome) -> Iterator[tuple[str, Cell]]:
         yield from (("Kubernetes", hint_cell(text)) for text in _describe_kubernetes_check(report.kubernetes))
     elif label := get_platform(outcome.plan.platform).reporting.untested_kubernetes_label:
         yield "Kubernetes", hint_cell(label)
+    if report.pod_release is not None and report.pod_release.summary:
+        yield "lost machines", hint_cell(report.pod_release.summary)
     if report.availability is not None:
         yield from _workload_rows(report.availability, is_complete=False)
     if version := report.kubernetes.get("version"):
@@ -188,8 +190,8 @@ def _describe_backups(report: RecoveryReport, *, has_store: bool) -> str:
             return f"{saved}. Scheduled snapshots were not checked"
 
 
-def _result_rows(report: RecoveryReport, *, is_loss_shown: bool) -> Iterator[tuple[str, Cell]]:
-    if report.recovery_seconds is not None:
+def _result_rows(report: RecoveryReport, *, is_loss_shown: bool, has_grown: bool) -> Iterator[tuple[str, Cell]]:
+    if report.recovery_seconds is not None and not has_grown:
         yield "recovery time", _recovery_time(report)
     if safety := report.safety_snapshot:
         contents = f"the replaced data up to revision {safety.get('revision')}"

@@ -42,9 +42,12 @@ from etcd_dr.domain.recovery.execution.journal import (
     names_in,
 )
 from etcd_dr.domain.recovery.execution.lost_nodes import describe_lost_nodes, find_endpoints, node_of
+from etcd_dr.domain.recovery.lost_machines import list_lost_machines
 from etcd_dr.domain.recovery.plan import ExpectedCluster, MemberFact, Plan
+from etcd_dr.domain.recovery.planning.follow_up import replace_machines_task
 from etcd_dr.domain.recovery.reporting.general_advice import general_advice, snapshot_argument
 from etcd_dr.domain.recovery.reporting.platform import StepResults
+from etcd_dr.domain.recovery.reporting.pod_release import PodRelease, release_tasks
 from etcd_dr.domain.recovery.steps import (
     AwaitCluster,
     AwaitMembersStep,
@@ -133,6 +136,7 @@ class RecoveryReport(RecoveryRecord):
     - `still_out` lists the members that a finished recovery did not restore.
     - `workloads` is None unless Kubernetes data was restored from a backup.
     - `availability` is the state of the workloads after such a restore, if it had any that were available.
+    - `pod_release` is None unless the run has tried to release the pods of machines that were declared lost.
     - `clients` is None unless a restore has affected keys outside Kubernetes.
     - `afterwards` has the manual steps that this cluster needs, and `advice` has those that it may need.
     """
@@ -163,13 +167,16 @@ class RecoveryReport(RecoveryRecord):
     still_out: tuple[str, ...] = ()
     workloads: WorkloadImpact | None = None
     availability: WorkloadAvailability | None = None
+    pod_release: PodRelease | None = Field(default=None, exclude_if=lambda value: value is None)
     clients: ClientImpact | None = None
     afterwards: tuple[str, ...]
     advice: tuple[str, ...] = ()
     timeline: tuple[TimelineEntry, ...]
 
 
-def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryReport:
+def compose_report(
+    plan: Plan, entries: Sequence[JournalEntry], *, pod_release: PodRelease | None = None
+) -> RecoveryReport:
     progress = JournalProgress.of(entries)
     done = [(step, progress.facts.get(step.id, {})) for step in plan.steps if step.id in progress.done]
     safety_step = plan.safety_snapshot_step
@@ -180,6 +187,9 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     started_at = progress.started_at
     verified_at = _verified_at(plan, entries, progress)
     kubernetes = rules.kubernetes_facts(results, gap=plan.kubernetes_gap if verified_at is not None else "")
+    if pod_release is not None and pod_release.is_operator_ready:
+        kubernetes = {name: value for name, value in kubernetes.items() if not name.startswith("operator")}
+        kubernetes["operator"] = "ready"
     snapshot = results.of(TakeSnapshot)
     pod_ran_at = datetime.fromisoformat(str(kubernetes["pod_ran_at"])) if kubernetes.get("pod_ran_at") else None
     verification = results.of(VerifyClusterStep)
@@ -200,12 +210,16 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
 
     cluster_facts = results.of(AwaitCluster) | verification | joined
 
+    lost_machines = [machine.name for machine in list_lost_machines(plan, progress.lost_nodes)]
+    lost_names = {*lost_machines, *(node.name for node in (pod_release.nodes if pod_release is not None else ()))}
+
     follow_up = [
         *(_changed_password_tasks(fetched) if not is_aborted else ()),
         *(client_summary.follow_up_tasks(clients) if clients is not None else ()),
         *unrecovered_member_advice(plan, unrecovered, cluster_facts),
         *((describe_lost_nodes(progress.lost_nodes),) if is_finished and progress.lost_nodes else ()),
         *rules.urgent_tasks(kubernetes),
+        *(release_tasks(pod_release, lost_machines) if progress.state is RecoveryState.FINISHED else ()),
         *rules.endpoint_tasks(results),
         *_workload_tasks(workloads, safety_snapshot),
         *rules.new_machine_tasks(results),
@@ -224,7 +238,7 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     if snapshot.get("unsigned"):
         follow_up.append(sign_elsewhere_hint(plan.cluster, str(snapshot["snapshot_id"])))
     follow_up += _operator_advice(kubernetes)
-    follow_up += _stale_object_advice(kubernetes)
+    follow_up += _stale_object_advice(kubernetes, lost_names)
     follow_up += plan.afterwards
     set_aside = results.by_node("aside", SetDataAside)
     advice = general_advice(
@@ -261,6 +275,7 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
         safety_copies=results.by_node("copy", CopyDataStep),
         still_out=tuple(member.name or member.node for member in unrecovered),
         workloads=workloads,
+        pod_release=pod_release,
         clients=clients,
         afterwards=tuple(follow_up),
         advice=() if is_aborted else tuple(advice),
@@ -360,9 +375,9 @@ def _operator_advice(facts: StepFacts) -> Iterator[str]:
         )
 
 
-def _stale_object_advice(facts: StepFacts) -> Iterator[str]:
-    workers = set(names_in(facts, "missing_workers"))  # They have their own task.
-    if unresponsive_nodes := ", ".join(name for name in names_in(facts, "silent_nodes") if name not in workers):
+def _stale_object_advice(facts: StepFacts, lost_names: Iterable[str]) -> Iterator[str]:
+    covered = {*names_in(facts, "missing_workers"), *lost_names}  # They have their own tasks.
+    if unresponsive_nodes := ", ".join(name for name in names_in(facts, "silent_nodes") if name not in covered):
         yield hint(
             f"These nodes have not reported their status since the recovery: {unresponsive_nodes}.",
             "If a machine is permanently gone, delete its Node object:",
@@ -422,6 +437,17 @@ def _without_members_lost_later(facts: StepFacts, plan: Plan, entries: Sequence[
 def unrecovered_member_advice(
     plan: Plan, unrecovered: Sequence[MemberFact], cluster_facts: StepFacts
 ) -> tuple[str, ...]:
+    lost = [member for member in unrecovered if member.verdict == MemberVerdict.SAID_LOST]
+    # The plan of a new cluster has its own task for the members that it excludes.
+    excluded = [member for member in plan.facts.members if member in lost and plan.expected is not None]
+    advice = get_platform(plan.platform).advice
+    to_replace = [member for member in lost if member not in excluded and advice.accepts_new_nodes]
+    others = [member for member in unrecovered if member not in (*excluded, *to_replace)]
+    replacement = (replace_machines_task([m.name or m.node for m in to_replace]),) if to_replace else ()
+    return (*_continuation_advice(plan, others, cluster_facts), *replacement)
+
+
+def _continuation_advice(plan: Plan, unrecovered: Sequence[MemberFact], cluster_facts: StepFacts) -> tuple[str, ...]:
     if not unrecovered:
         return ()
     names = ", ".join(f"{m.name or m.node} ({_verdict_label(m.verdict)})" for m in unrecovered)
@@ -492,6 +518,8 @@ def _format_summary(report: RecoveryReport) -> str:
         ids = f"- New cluster ID: {report.expected.cluster_id} (members: {members})\n"
     finished = f" at {format_timestamp(report.ended_at)}" if report.ended_at is not None else ""
     unrecovered = f" (not yet recovered: {', '.join(report.still_out)})" if report.still_out else ""
+    released = report.pod_release.summary if report.pod_release is not None else ""
+    pods = f"- Lost machines: {released}\n" if released else ""
     state = report.state.replace("under-way", "in progress")
     method_line = f"- Method: {report.method} {report.target}".rstrip()
     return (
@@ -502,6 +530,7 @@ def _format_summary(report: RecoveryReport) -> str:
         f"- Expected data loss: {describe_loss(report.planned_loss)}\n"
         f"- Actual data loss: {format_actual_loss(report) or 'unknown'}\n"
         f"{ids}"
+        f"{pods}"
         f"- Plan: {report.plan_digest}, created by {report.made_by}"
     )
 

@@ -22,6 +22,7 @@ from etcd_dr.domain.nodes.node_objects import MachineName
 from etcd_dr.domain.objects.nodes import parse_node
 from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.domain.recovery.execution.journal import CONSENTS_FACT, RecoveryState, names_in
+from etcd_dr.domain.recovery.execution.lost_nodes import has_intact_majority
 from etcd_dr.domain.recovery.lost_machines import is_node_of, list_lost_machines, power_off_consents
 from etcd_dr.domain.recovery.reporting.pod_release import LostNode, PodRelease, release_tasks
 from etcd_dr.domain.recovery.reporting.report import compose_report
@@ -44,8 +45,10 @@ _SKIPPED = "the wait was skipped"
 def has_lost_pods(outcome: RecoveryOutcome) -> bool:
     """Return whether the run that has just ended leaves a running Kubernetes cluster with lost machines."""
     plan = outcome.plan
-    is_running = outcome.state is RecoveryState.FINISHED or (plan.facts.has_quorum and outcome.progress.lost_nodes)
-    return bool(outcome.ports is not None and is_running and list_lost_machines(plan, outcome.progress.lost_nodes))
+    lost = outcome.progress.lost_nodes
+    is_back_without_node = bool(lost) and plan.facts.has_quorum and has_intact_majority(plan.facts, without=lost)
+    is_running = outcome.state is RecoveryState.FINISHED or is_back_without_node
+    return outcome.ports is not None and is_running and bool(list_lost_machines(plan, lost))
 
 
 def release_lost_pods(outcome: RecoveryOutcome, *, waiting: Waiting | None = None) -> RecoveryOutcome:

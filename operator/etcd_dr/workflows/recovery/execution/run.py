@@ -232,7 +232,9 @@ def abort_recovery(
 
 def write_report(report: RecoveryReport, plan: Plan, entries: Sequence[JournalEntry], ports: RecoveryPorts) -> None:
     """Save the report of a journal, with a version for the stores that must not name objects and keys."""
-    nameless = compose_report(plan.without_names(), [entry.without_names() for entry in entries])
+    nameless = compose_report(
+        plan.without_names(), [entry.without_names() for entry in entries], pod_release=report.pod_release
+    )
     nameless = nameless.replace(safety_copies=report.safety_copies)
     if report.availability is not None:
         nameless = with_availability(nameless, report.availability.without_names())
