@@ -74,6 +74,7 @@ nav:
           - how-to/restore-keys.md
           - how-to/protect-other-clients.md
           - how-to/resume-a-recovery.md
+          - how-to/undo-a-restore.md
           - how-to/resolve-environment-differences.md
           - how-to/restore-to-new-machines.md
           - how-to/recover-from-a-lost-key.md

@@ -124,6 +124,7 @@ _GUIDES = {
     "recover unblock-pods": "how-to/recover-etcd-in-pods",
     "recover resume": "how-to/resume-a-recovery",
     "recover abort": "how-to/resume-a-recovery",
+    "recover undo": "how-to/undo-a-restore",
     "recover": "how-to/recover-quorum",
     "objects": "how-to/restore-objects",
     "keys": "how-to/restore-keys",

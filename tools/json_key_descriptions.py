@@ -470,6 +470,10 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
             "the `snapshot_id` and `revision` of the snapshot that contains the discarded writes; empty if none was "
             "taken"
         ),
+        "undo": (
+            "the `command` that returns to the discarded data with `recover undo`; null if the recovery discarded "
+            "nothing, or if a later one has replaced the data"
+        ),
         "unencrypted_copies": (
             "the `path`, `size_bytes` and `recovery_id` of each unencrypted copy of etcd's data that this cluster's "
             "recoveries have left on this machine"
@@ -482,6 +486,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
             "of a finished restore"
         ),
         "recoveries": "all recoveries of the cluster; if you specify an ID, the output is that single recovery",
+        "recoveries.undo": "like `undo` of `restore`",
         "recoveries.lock": "the holder of the cluster's lock, for this or another recovery",
         "recoveries.steps.standing": "done, open (started but not finished), failed, undone or to-do",
     },

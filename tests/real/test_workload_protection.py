@@ -231,8 +231,8 @@ def test_later_snapshot_is_compared_instead_of_an_emptied_cluster(site):
 
 @pytest.mark.parametrize("evidence", ["contents", "history"])
 def test_cluster_that_was_restored_to_an_earlier_point_does_not_count_as_newer(site, monkeypatch, evidence):
-    unused = "is_recorded_as_older" if evidence == "contents" else "has_older_records"
-    monkeypatch.setattr(compare_workloads, unused, lambda *_, **__: False)
+    unused = "find_shared_revision" if evidence == "contents" else "has_older_records"
+    monkeypatch.setattr(compare_workloads, unused, lambda *_, **__: None)
     later = site.save()
     assert site.restore("--exact", "--yes", "--ignore-check", "workloads.data").status == 0
 

@@ -73,7 +73,7 @@ COMMANDS = {
         "snapshots.undelete:undelete_snapshots", "Restore deleted snapshots that the store has kept.", _CATALOG
     ),
     "restore": Entry("recovery.restore:restore", "Recover the cluster with the least destructive method.", _RECOVERY),
-    "recover": Entry("groups:recover", "Assess, plan, resume or abort a recovery step by step."),
+    "recover": Entry("groups:recover", "Assess, plan, resume, abort or undo a recovery step by step."),
     "recover block-pods": Entry(
         "pods.block_pods:hold", "Prevent a StatefulSet from starting etcd on empty PVCs.", _CLUSTER
     ),

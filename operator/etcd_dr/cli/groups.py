@@ -56,7 +56,7 @@ def snapshot() -> None:
 
 @click.group("recover", cls=Group)
 def recover() -> None:
-    """Assess, plan, resume or abort a recovery step by step.
+    """Assess, plan, resume, abort or undo a recovery step by step.
 
     These commands are for experts and for automation. In an outage, start with `etcd-dr restore`, which runs the same
     steps and offers the least destructive method first.

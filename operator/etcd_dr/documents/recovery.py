@@ -182,8 +182,12 @@ class UnencryptedCopyDocument(JsonDocument):
     recovery_id: str
 
 
+class UndoDocument(JsonDocument):
+    command: str
+
+
 class RecoveryOutcomeDocument(JsonDocument):
-    """The output of `etcd-dr restore` and of `etcd-dr recover run`, `resume` and `abort`."""
+    """The output of `etcd-dr restore` and of `etcd-dr recover run`, `resume`, `abort` and `undo`."""
 
     recovery_id: str
     cluster: str
@@ -195,6 +199,7 @@ class RecoveryOutcomeDocument(JsonDocument):
     now: CurrentQuorumDocument | None
     report: RecoveryReport
     unencrypted_copies: list[UnencryptedCopyDocument]
+    undo: UndoDocument | None = None
 
 
 class ReleasedLockDocument(JsonDocument):
@@ -247,9 +252,15 @@ class RecoveryStatusDocument(JsonDocument):
     commands: tuple[str, ...]
     steps: list[StepStatusDocument]
     availability: WorkloadAvailability | None
+    undo: UndoDocument | None
 
     @classmethod
-    def of(cls, status: RecoveryStatus, availability: WorkloadAvailability | None = None) -> Self:
+    def of(
+        cls,
+        status: RecoveryStatus,
+        availability: WorkloadAvailability | None = None,
+        undo: UndoDocument | None = None,
+    ) -> Self:
         return cls(
             recovery_id=status.recovery_id,
             cluster=status.cluster,
@@ -266,6 +277,7 @@ class RecoveryStatusDocument(JsonDocument):
             commands=status.commands,
             steps=[StepStatusDocument.of(step) for step in status.steps],
             availability=availability,
+            undo=undo,
         )
 
 

@@ -30,10 +30,10 @@ def open_backup_source(
 ) -> Iterator[RecoverySession]:
     """Add the backup at `argument` to the session, or the backup that an unfinished `plan` restores, if any."""
     with ExitStack() as cleanup:
-        cleanup.callback(_discard_unused, session)
+        cleanup.callback(discard_unused_stores, session)
         if argument is not None:
             session = _with_backup(invocation, session, argument, cleanup, is_unattended=is_unattended)
-        elif plan is not None and (directory := _directories(session).find(plan.facts.snapshot_id)) is not None:
+        elif plan is not None and (directory := store_directories(session).find(plan.facts.snapshot_id)) is not None:
             session = _with_store(session, directory, cleanup)
         yield session
 
@@ -43,7 +43,7 @@ def _with_backup(
 ) -> RecoverySession:
     from etcd_dr.cli.temporary_import import import_argument  # Loads the readers for archives and the WAL.
 
-    directories = _directories(session)
+    directories = store_directories(session)
     try:
         directory = cleanup.enter_context(directories.create())
         imported = import_argument(
@@ -63,17 +63,24 @@ def _with_backup(
                 ShellCommand(f"etcd-dr snapshot download {shlex.quote(imported.resolved.argument)} --to NEW-FILE"),
             ),
         )
-    backup_id = str(imported.snapshot.id)
+    session = with_imported_backup(session, directory, str(imported.snapshot.id), cleanup)
+    return replace(session, skipped_backups=imported.resolved.unusable)
+
+
+def with_imported_backup(
+    session: RecoverySession, directory: Path, backup_id: str, cleanup: ExitStack
+) -> RecoverySession:
+    """Add a new temporary store to the session, and give it the name by which `recover resume` finds it."""
+    directories = store_directories(session)
     directory = directories.rename(directory, backup_id)
     recoveries = recoveries_dir(session.state_dir, session.cluster)
     cleanup.enter_context(directories.guard(backup_id, recoveries=recoveries))
-    session = _with_store(session, directory, cleanup)
-    return replace(session, backup_id=backup_id, skipped_backups=imported.resolved.unusable)
+    return replace(_with_store(session, directory, cleanup), backup_id=backup_id)
 
 
-def _discard_unused(session: RecoverySession) -> None:
+def discard_unused_stores(session: RecoverySession) -> None:
     """Delete the temporary stores that no unfinished recovery needs. If a journal is unreadable, all are kept."""
-    directories = _directories(session)
+    directories = store_directories(session)
     if directories.is_empty:
         return
     journal = recovery_journal(None, session.cluster, state_dir=session.state_dir)
@@ -84,7 +91,7 @@ def _discard_unused(session: RecoverySession) -> None:
     directories.discard_unused(needed_ids={plan.facts.snapshot_id for plan in plans if plan is not None})
 
 
-def _directories(session: RecoverySession) -> TemporaryStoreDirectories:
+def store_directories(session: RecoverySession) -> TemporaryStoreDirectories:
     return TemporaryStoreDirectories(session.state_dir.absolute() / session.cluster / "backups")
 
 

@@ -54,6 +54,7 @@ from etcd_dr.cli.recovery.result_pages import (
     status_table,
 )
 from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
+from etcd_dr.cli.recovery.undo_hint import complete_undo, undo_block
 from etcd_dr.cli.stop_hints import READ_ONLY_HINT
 from etcd_dr.documents.recovery import (
     AssessmentDocument,
@@ -108,6 +109,7 @@ from etcd_dr.workflows.recovery.planning.overview import IDENTITY_FLAG
 from etcd_dr.workflows.recovery.restore import restore_cluster, run_saved_plan
 from etcd_dr.workflows.recovery.session import RecoverySession
 from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
+from etcd_dr.workflows.recovery.undo.selection import find_undo_command, find_undoable_recovery
 
 _recovery_id_argument = click.argument(
     "recovery_id",
@@ -531,7 +533,7 @@ def abort(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
     Undoes the steps in reverse order. The new data is moved aside, the old data is moved back, and the services that
     were running before are started again. The abort first checks that it can finish, and the prompt states what it
     would lose. At the end, it reports whether etcd and Kubernetes are back. If the recovery never started,
-    its lock is released. A finished recovery cannot be undone.
+    its lock is released. To undo a finished recovery, run `etcd-dr recover undo`.
 
     Exit status: 64 if the recovery has finished and the cluster is serving requests, or 69 if it has finished and the
     cluster is down.
@@ -649,14 +651,19 @@ def status(invocation: Invocation, *, recovery_id: str | None, state_dir: Path |
             recovery = read_recovery(recovery_id, journal, archive=archive)
             is_finished = recovery.state is RecoveryState.FINISHED
             availability = _check_workloads(invocation, session, recovery_id) if is_finished else None
+            undo = complete_undo(invocation, session, find_undo_command(journal, recovery_id))
             invocation.print_result(
-                RecoveryStatusDocument.of(recovery, availability),
-                _complete_hints(invocation, [status_page(recovery, now=now), availability_page(availability)]),
+                RecoveryStatusDocument.of(recovery, availability, undo),
+                _complete_hints(
+                    invocation, [status_page(recovery, now=now), undo_block(undo), availability_page(availability)]
+                ),
             )
             return 0
         recoveries = read_recoveries(journal, archive=archive)
         are_all_finished = bool(recoveries) and all(recovery.state.is_terminal for recovery in recoveries)
         current = session.current_state() if are_all_finished else None
+        undo_id, undo_command = find_undoable_recovery(journal) or ("", None)
+        undo = complete_undo(invocation, session, undo_command)
 
         def page() -> Page:
             yield (
@@ -665,12 +672,15 @@ def status(invocation: Invocation, *, recovery_id: str | None, state_dir: Path |
                 else f"No recoveries of {cluster} found in {journal.location}."
             )
             if are_all_finished:
-                yield ["", "No recovery is in progress.", current_status_lines(cluster, current)]
+                yield ["", "No recovery is in progress.", current_status_lines(cluster, current), undo_block(undo)]
 
         document = RecoveryListDocument(
             cluster=cluster,
             now=CurrentQuorumDocument.of(current) if current is not None else None,
-            recoveries=[RecoveryStatusDocument.of(recovery) for recovery in recoveries],
+            recoveries=[
+                RecoveryStatusDocument.of(recovery, undo=undo if recovery.recovery_id == undo_id else None)
+                for recovery in recoveries
+            ],
         )
         invocation.print_result(document, _complete_hints(invocation, page()))
         return NoUsableMember.exit_status if current is not None and current.is_down else 0

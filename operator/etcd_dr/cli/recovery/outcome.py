@@ -21,10 +21,17 @@ from etcd_dr.cli.recovery.result_pages import (
     outcome_page,
     past_recovery_page,
 )
-from etcd_dr.documents.recovery import CurrentQuorumDocument, RecoveryOutcomeDocument, UnencryptedCopyDocument
+from etcd_dr.cli.recovery.undo_hint import complete_undo, undo_block
+from etcd_dr.documents.recovery import (
+    CurrentQuorumDocument,
+    RecoveryOutcomeDocument,
+    UndoDocument,
+    UnencryptedCopyDocument,
+)
 from etcd_dr.domain.recovery.execution.journal import RecoveryState
 from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.reporting.report import with_safety_copies
+from etcd_dr.domain.recovery.undo import undo_command
 from etcd_dr.domain.text import format_duration
 from etcd_dr.errors import NoUsableMember
 from etcd_dr.hints import ShellCommand, hint
@@ -35,6 +42,7 @@ from etcd_dr.workflows.recovery.applications.lost_pods import has_lost_pods, rel
 from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome
 from etcd_dr.workflows.recovery.execution.safety_copies import copy_old_data, nodes_to_copy
 from etcd_dr.workflows.recovery.session import RecoverySession
+from etcd_dr.workflows.recovery.undo.selection import find_undo_command
 
 _KUBERNETES_DOWN_WARNING = hint(
     "Kubernetes is not back: no API server reports that it is ready. After etcd has quorum, check the nodes:",
@@ -52,11 +60,13 @@ def print_past_recovery(invocation: Invocation, session: RecoverySession, outcom
     copies = find_local_copies(recoveries_dir(session.state_dir, session.cluster))
     own_files = (copy.path for copy in copies if copy.recovery_id == outcome.plan.recovery_id)
     outcome = replace(outcome, report=with_safety_copies(outcome.report, own_files))
-    document = _outcome_document(outcome, copies, current)
+    undo = complete_undo(invocation, session, find_undo_command(session.journal(), outcome.plan.recovery_id))
+    document = _outcome_document(outcome, copies, undo, current)
     invocation.print_result(
         document,
         [
             complete_hints(past_recovery_page(outcome, current, now=now), invocation.hints.complete),
+            undo_block(undo),
             availability_page(outcome.report.availability),
             local_copies_page(copies),
         ],
@@ -94,13 +104,14 @@ def print_outcome(
         verbose=verbose,
     )
     invocation.note("")
-    invocation.print_text([page, _state_after_abort_page(invocation, session, after_abort)])
+    undo = complete_undo(invocation, session, undo_command(outcome.plan, outcome.progress))
+    invocation.print_text([page, undo_block(undo), _state_after_abort_page(invocation, session, after_abort)])
     if nodes:
         invocation.note(f"Copying the old data of {', '.join(nodes)} to this machine. To skip this, press Ctrl-C.")
         outcome = _make_safety_copies(invocation, outcome)
     copies = find_local_copies(recoveries)
     invocation.print_result(
-        _outcome_document(outcome, copies, after_abort.etcd if after_abort else None),
+        _outcome_document(outcome, copies, undo, after_abort.etcd if after_abort else None),
         local_copies_page(copies if nodes else (), verbose=verbose),
     )
 
@@ -165,7 +176,10 @@ def _make_safety_copies(invocation: Invocation, outcome: RecoveryOutcome) -> Rec
 
 
 def _outcome_document(
-    outcome: RecoveryOutcome, copies: Sequence[LocalCopy], current: CurrentClusterState | None = None
+    outcome: RecoveryOutcome,
+    copies: Sequence[LocalCopy],
+    undo: UndoDocument | None,
+    current: CurrentClusterState | None = None,
 ) -> RecoveryOutcomeDocument:
     return RecoveryOutcomeDocument(
         recovery_id=outcome.plan.recovery_id,
@@ -177,6 +191,7 @@ def _outcome_document(
         journal_lag=outcome.lag,
         now=CurrentQuorumDocument.of(current) if current is not None else None,
         report=outcome.report,
+        undo=undo,
         unencrypted_copies=[
             UnencryptedCopyDocument(path=str(copy.path), size_bytes=copy.size_bytes, recovery_id=copy.recovery_id)
             for copy in copies

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import click
 
 from etcd_dr import renamed
-from etcd_dr.cli.parameters import collect_options, flag_option
+from etcd_dr.cli.parameters import Handler, collect_options, flag_option
 from etcd_dr.domain.flags import Flag, flag_fields, format_fields
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.options import LEADING_PLAN_OPTIONS, MACHINE_OPTIONS, RecoveryPlanOptions
@@ -103,6 +103,16 @@ plan_options = collect_options(
 _RESTORE_HELP_ORDER = (*_LEADING_RESTORE_OPTIONS, "relax_webhooks")
 _OPTIONS = {option.name: flag_option(option) for option in flag_fields(RestoreOptions, first=_RESTORE_HELP_ORDER)}
 restore_options = collect_options("options", RestoreOptions, *_OPTIONS.values())
+_NOT_FOR_UNDO = ("at", "revision", "new_node", "control_plane_endpoint", "relax_webhooks")
+
+
+def undo_options(handler: Handler) -> Handler:
+    """Add the options of `restore`, except those that select the data or need blank machines."""
+    for name in reversed(_OPTIONS):
+        if name not in _NOT_FOR_UNDO:
+            handler = _OPTIONS[name](handler)
+    return handler
+
 
 lost_option = _OPTIONS["lost"]
 intact_option = _OPTIONS["intact"]

@@ -42,11 +42,14 @@ def hints_for_remaining_nodes(invocation: Invocation, started_plan: Callable[[],
         setattr(invocation.options, name, value)
 
 
-def complete_report_command(invocation: Invocation, plan: Plan, command: str) -> str:
+def complete_report_command(
+    invocation: Invocation, plan: Plan, command: str, *, state_dir_flags: Sequence[str] = ()
+) -> str:
     """Complete a command for the report of a finished recovery."""
     options = invocation.options.specified() | _remaining_nodes(invocation, plan)
     options.pop("ssh_option", None)  # The report is stored unencrypted, and a ProxyCommand can contain a password.
-    return replace(invocation.hints, global_options=options, flags_by_command={}).complete_command(command)
+    flags = dict.fromkeys(("recover undo", "recover clean", "recover status"), state_dir_flags)
+    return replace(invocation.hints, global_options=options, flags_by_command=flags).complete_command(command)
 
 
 def _remaining_nodes(invocation: Invocation, plan: Plan | None) -> dict[str, object]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime
 
@@ -78,43 +78,66 @@ def restore(invocation: Invocation, options: RestoreOptions) -> int:
     if backup is not None:
         RestorePointOptions(snapshot=backup, at=options.at, revision=options.revision).reject_restore_point()
     choice = parse_plan_choice(options if backup is None else replace(options, snapshot=None), now=datetime.now(UTC))
-    is_interactive = not options.yes and invocation.stdin.isatty()
     if choice.options.selector is not None:
         invocation.target(queries_members=False).require_store()
-    if not options.dry_run and not options.yes and not is_interactive:
-        # An unattended restore without a store always has the exit status of a configuration error.
-        has_source = backup is not None or invocation.target(queries_members=False).store is not None
-        error_type = UsageError if has_source else ConfigError
-        raise error_type(
-            "a restore must be confirmed, but standard input is not a terminal",
-            next_step="Run the command in a terminal, or add --yes. To check the prerequisites without restoring, "
-            "add --dry-run.",
-        )
+    require_confirmation(invocation, options, has_source=backup is not None)
     command = f"etcd-dr restore{options.format_args()}"
     request = RestoreRequest(choice=choice, command=command, yes=options.yes, is_dry_run=options.dry_run)
-    with open_session(
+    with open_restore_session(invocation, options, backup=backup) as session:
+        if session.backup_id:
+            choice = parse_plan_choice(replace(options, snapshot=session.backup_id), now=datetime.now(UTC))
+            request = replace(request, choice=choice)
+        return run_restore(invocation, session, request, verbose=options.verbose, backup=backup)
+
+
+def require_confirmation(invocation: Invocation, options: RestoreOptions, *, has_source: bool) -> None:
+    """Raise an error if the restore needs a confirmation that no one can give."""
+    if options.dry_run or options.yes or invocation.stdin.isatty():
+        return
+    # An unattended restore without a store always has the exit status of a configuration error.
+    has_source = has_source or invocation.target(queries_members=False).store is not None
+    error_type = UsageError if has_source else ConfigError
+    raise error_type(
+        "a restore must be confirmed, but standard input is not a terminal",
+        next_step="Run the command in a terminal, or add --yes. To check the prerequisites without restoring, "
+        "add --dry-run.",
+    )
+
+
+def open_restore_session(
+    invocation: Invocation, options: RestoreOptions, *, backup: str | None = None
+) -> AbstractContextManager[RecoverySession]:
+    return open_session(
         invocation,
         state_dir=options.state_dir,
         no_store_writes=options.no_store_writes,
         changes_cluster=True,
-        nodes=_node_search(request),
+        nodes=_node_search(options),
         verbose=options.verbose or options.dry_run,
         new_nodes=options.new_node,
         is_unattended=options.yes,
         backup=backup,
         lost=() if options.dry_run else _declared_lost(options),  # A dry run has no later probe to rely on.
-    ) as session:
-        if session.backup_id:
-            choice = parse_plan_choice(replace(options, snapshot=session.backup_id), now=datetime.now(UTC))
-            request = replace(request, choice=choice)
-        with open_dialog(invocation, session, request, verbose=options.verbose) as dialog:
-            result = restore_cluster(session, request, dialog)
-        if isinstance(result, RestoreChecks):
-            return print_dry_run(invocation, session, result, verbose=options.verbose)
-        if result is not None:
-            print_outcome(invocation, session, result, is_loss_shown=True, verbose=options.verbose)
-            if backup is not None and result.plan.method is not RecoveryMethod.RESTORE:
-                _note_unused_backup(invocation, backup)
+    )
+
+
+def run_restore(
+    invocation: Invocation,
+    session: RecoverySession,
+    request: RestoreRequest,
+    *,
+    verbose: bool,
+    backup: str | None = None,
+) -> int:
+    """Run the restore or its dry run, print the result, and return the exit status."""
+    with open_dialog(invocation, session, request, verbose=verbose) as dialog:
+        result = restore_cluster(session, request, dialog)
+    if isinstance(result, RestoreChecks):
+        return print_dry_run(invocation, session, result, verbose=verbose)
+    if result is not None:
+        print_outcome(invocation, session, result, is_loss_shown=True, verbose=verbose)
+        if backup is not None and result.plan.method is not RecoveryMethod.RESTORE:
+            _note_unused_backup(invocation, backup)
     return 0
 
 
@@ -131,10 +154,10 @@ def _declared_lost(options: RestoreOptions) -> set[str]:
     return {*options.lost, *replaced}
 
 
-def _node_search(request: RestoreRequest) -> NodeSearch:
-    if request.is_dry_run:
+def _node_search(options: RestoreOptions) -> NodeSearch:
+    if options.dry_run:
         return NodeSearch.CHECKED
-    return NodeSearch.PREFERRED if request.is_interactive else NodeSearch.REQUIRED
+    return NodeSearch.REQUIRED if options.yes else NodeSearch.PREFERRED
 
 
 @contextmanager

@@ -70,7 +70,7 @@ def outcome_page(
     rows: list[tuple[str, Cell]] = []
     if is_finished:
         rows += _state_rows(outcome)
-        rows += _result_rows(report, is_loss_shown=is_loss_shown, has_grown=outcome.plan.only_adds_members)
+        rows += _result_rows(outcome, is_loss_shown=is_loss_shown)
     if verbose:
         rows += _detail_rows(report)
     yield key_value_table([*rows, ("report", (report_path, "whole"))])
@@ -190,8 +190,9 @@ def _describe_backups(report: RecoveryReport, *, has_store: bool) -> str:
             return f"{saved}. Scheduled snapshots were not checked"
 
 
-def _result_rows(report: RecoveryReport, *, is_loss_shown: bool, has_grown: bool) -> Iterator[tuple[str, Cell]]:
-    if report.recovery_seconds is not None and not has_grown:
+def _result_rows(outcome: RecoveryOutcome, *, is_loss_shown: bool) -> Iterator[tuple[str, Cell]]:
+    report = outcome.report
+    if report.recovery_seconds is not None and not outcome.plan.only_adds_members:
         yield "recovery time", _recovery_time(report)
     if safety := report.safety_snapshot:
         contents = f"the replaced data up to revision {safety.get('revision')}"
@@ -199,10 +200,14 @@ def _result_rows(report: RecoveryReport, *, is_loss_shown: bool, has_grown: bool
             "safety snapshot",
             f"{safety['snapshot_id']} ({contents}, kept for {SAFETY_SNAPSHOT_PROTECTION.days} days)",
         )
-    if report.real_loss_revisions not in (None, report.planned_loss.revisions):
+    is_rollback = outcome.plan.method is RecoveryMethod.RESTORE and outcome.plan.facts.has_quorum
+    measured = report.real_loss_revisions
+    if measured is not None and (measured != report.planned_loss.revisions or (is_rollback and is_loss_shown)):
         yield "data loss", f"{format_actual_loss(report)} (measured after etcd was stopped)"
     elif not is_loss_shown:
         yield "data loss", describe_loss(report.planned_loss) + _unmeasured_note(report)
+    elif is_rollback:
+        yield "data loss", "the writes that the plan states, and any later ones until etcd stopped"
 
 
 def _unmeasured_note(report: RecoveryReport) -> str:

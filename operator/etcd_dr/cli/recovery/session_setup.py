@@ -136,7 +136,7 @@ def open_session(
             no_store_writes=no_store_writes or store is None,
             author=whoami(),
             complete_commands=invocation.hints.complete,
-            complete_report_command=partial(complete_report_command, invocation),
+            complete_report_command=partial(complete_report_command, invocation, state_dir_flags=state_dir_flags),
             warn=invocation.warn,
             unselected_stores=unselected,
         )
@@ -300,6 +300,7 @@ def _add_flags_to_hints(state_dir_flags: Sequence[str], resume_flags: Sequence[s
         all_flags = [*state_dir_flags, *resume_flags]
         flags_by_command = {"recover resume": all_flags, "recover abort": all_flags, "recover status": state_dir_flags}
         flags_by_command["recover run"] = [*state_dir_flags, *({"--no-store-writes"} & set(resume_flags))]
+        flags_by_command["recover undo"] = flags_by_command["recover run"]
         error.next_step = HintCompleter(flags_by_command=flags_by_command).complete(error.next_step)
         raise
 

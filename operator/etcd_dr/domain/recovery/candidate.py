@@ -22,6 +22,7 @@ from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.data_loss.discarded_writes import DiscardedWrites
 from etcd_dr.domain.recovery.data_loss.losses import Loss, RecoveryRecord
 from etcd_dr.domain.recovery.options import PlanSettings
+from etcd_dr.domain.recovery.planned_undo import PlannedUndo
 from etcd_dr.domain.snapshots.selection import Selector
 from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.hints import ShellCommand, hint
@@ -260,6 +261,7 @@ class PlanOptions(PlanSettings):
     volumes: tuple[str, ...] = ()
     control_plane_endpoint: str = ""
     ignored_checks: tuple[str, ...] = ()
+    undo: PlannedUndo | None = None
 
     @property
     def enabled_flags(self) -> tuple[str, ...]:

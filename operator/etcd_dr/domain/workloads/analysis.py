@@ -37,7 +37,7 @@ from etcd_dr.domain.workloads.states import (
     RuleResults,
 )
 from etcd_dr.domain.workloads.stranded import StrandedWorkloads, check_webhooks
-from etcd_dr.domain.workloads.volumes import check_volumes
+from etcd_dr.domain.workloads.volumes import check_forgotten_volumes, check_volumes
 from etcd_dr.domain.workloads.writers import Writers
 
 _NEEDED_FOLDER = re.compile(
@@ -133,14 +133,16 @@ def analyze(records: ComparedRecords, selector: RecordSelector, options: Analysi
         lost = LostNodes(states)
         stranded = StrandedWorkloads(pods, lost.names)
         results = [*_run_rules(states, pods, lost, terminating, options), *stranded.effects()]
-        # After an earlier restore, pods from before the restore point can be running too.
+        # After an earlier restore, objects from before the restore point can be in use too. They justify no edit,
+        # except to keep two writers apart, but the restore changes them like any other object.
         running = states
         if states.has_diverged:
             running = ClusterStates(replace(own_records, diverged_before=None), keys, now=options.now)
+        results += (*check_forgotten_volumes(running), *check_other_objects(running))
         results += _check_writers(states, running, pods, lost, results, is_exact=options.is_exact)
-        results += (Effect(EffectCode.UNREADABLE, name) for name in states.unreadable)
+        results += (Effect(EffectCode.UNREADABLE, name) for name in states.unreadable | running.unreadable)
         results.sort(key=_by_namespace)
-        results += check_workloads(states)  # This rule has its own order.
+        results += check_workloads(running)  # This rule has its own order.
         if options.lists_workloads:
             evicted_from = () if options.is_exact else stranded.evicted_from
             restored_clusters.append(describe_cluster(states, pods, lost_nodes=evicted_from))
@@ -156,7 +158,7 @@ def analyze(records: ComparedRecords, selector: RecordSelector, options: Analysi
                 edits.append(_describe(result.subject, result.description, prefix))
         named = {result.subject for result in results}
         for resource in sorted(set(states.resources) - ROUTINE_RESOURCES):
-            other_changes.update(resource for name in states.changed_names(resource) if name not in named)
+            other_changes.update(resource for name in running.changed_names(resource) if name not in named)
 
     effects = tuple(
         EffectGroup(code=code.value, is_prevented=is_prevented, count=len(objects), objects=tuple(objects))
@@ -185,7 +187,6 @@ def _run_rules(
     yield from check_nodes(states, deleted_nodes=options.deleted_nodes)
     yield from add_control_plane_nodes(states, options.control_plane)
     yield from check_operator(states)
-    yield from check_other_objects(states)
 
 
 def _check_writers(
@@ -201,7 +202,8 @@ def _check_writers(
     writers = Writers(running)
     rule = OverlapRule(running, writers, lost, edited)
     overlaps = list(rule.check(is_exact=is_exact))
-    return [*overlaps, *check_images(states, pods, writers, ended={*edited, *rule.upgraded})]
+    running_pods = pods if running is states else PodChanges(running)
+    return [*overlaps, *check_images(running, running_pods, writers, later=states, ended={*edited, *rule.upgraded})]
 
 
 def _applies(effect: Effect, edited: Collection[ObjectName], *, is_exact: bool) -> bool:

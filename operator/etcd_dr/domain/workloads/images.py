@@ -34,12 +34,16 @@ class _Reference(NamedTuple):
 
 
 def check_images(
-    states: ClusterStates, pods: PodChanges, writers: Writers, *, ended: Collection[ObjectName]
+    states: ClusterStates, pods: PodChanges, writers: Writers, *, later: ClusterStates, ended: Collection[ObjectName]
 ) -> Iterator[Effect]:
-    """`ended` are the restored pods that another rule keeps from starting."""
+    """Compare the images in `states`, which has every difference.
+
+    `later` has only the changes after the restore point. `ended` are the restored pods that another rule keeps from
+    starting.
+    """
     downgrades: dict[ObjectName, set[_Reversion]] = defaultdict(set)
     for old in (old for old in writers.restored.values() if old.name not in ended):
-        downgrades[old.summary.workload or old.name].update(_find_downgrades(old, writers, states))
+        downgrades[old.summary.workload or old.name].update(_find_downgrades(old, writers, later))
 
     history = _WorkloadHistory(states, pods, writers)
     for name, before, after in _changed_sources(states, pods):
@@ -47,7 +51,7 @@ def check_images(
         reversions = set(_compare(old_images, new_images))
         if reversions and name.resource in _TEMPLATE_RESOURCES and (containers := writing_containers(before)):
             for images in history.unseen_images(name, before, after):
-                downgrades[name].update(filter(_is_downgrade, _compare(old_images, images, only=containers)))
+                downgrades[name].update(_only_downgrades(_compare(old_images, images, only=containers), name, later))
         if others := reversions - downgrades[name]:
             yield Effect(EffectCode.IMAGE_REVERTED, name, _describe(others))
 
@@ -78,21 +82,23 @@ def _changed_sources(
             yield name, before, after
 
 
-def _find_downgrades(old: Writer, writers: Writers, states: ClusterStates) -> Iterator[_Reversion]:
+def _find_downgrades(old: Writer, writers: Writers, later: ClusterStates) -> Iterator[_Reversion]:
     for volume, old_images in old.volumes.items():
-        for new in (new for new in writers.newer_on(volume) if _has_later_template(new, states)):
+        for new in writers.newer_on(volume):
             is_successor = new.name == old.name or _origin(new.summary) == _origin(old.summary)
             started = [name for name in new.volumes[volume] if has_started(new.pod, name)]
             started_images = {new.volumes[volume][name] for name in started}
-            for newer, restored in filter(_is_downgrade, _compare(old_images, new.volumes[volume])):
+            reversions = _compare(old_images, new.volumes[volume])
+            for newer, restored in _only_downgrades(reversions, new.summary.workload or new.name, later):
                 # Another application, such as a backup job, has its own images.
                 if newer in started_images and (is_successor or _parse(newer).name == _parse(restored).name):
                     yield newer, restored
 
 
-def _has_later_template(new: Writer, states: ClusterStates) -> bool:
+def _only_downgrades(reversions: Iterable[_Reversion], source: ObjectName, later: ClusterStates) -> list[_Reversion]:
     """In a cluster that was restored to an earlier point, even a new pod can have an image from before the restore point."""
-    return not states.has_diverged or states.has_changed(new.summary.workload or new.name)
+    is_later = not later.has_diverged or later.has_changed(source)
+    return [reversion for reversion in reversions if _is_downgrade(reversion, is_later=is_later)]
 
 
 def _origin(pod: PodSummary) -> object:
@@ -170,18 +176,18 @@ def _compare(old: Images, new: Images, *, only: Collection[str] | None = None) -
             yield newer, image
 
 
-def _is_downgrade(reversion: _Reversion) -> bool:
-    """Assume that the later image is the newer version, unless the tags show that it is not."""
+def _is_downgrade(reversion: _Reversion, *, is_later: bool) -> bool:
+    """Unless the tags show the order, assume that the image that was deployed later is the newer version."""
     newer, restored = map(_parse, reversion)
     if newer == restored:
         return False
     later, earlier = _VERSION.fullmatch(newer.tag), _VERSION.fullmatch(restored.tag)
     if newer.name != restored.name or later is None or earlier is None or later["variant"] != earlier["variant"]:
-        return True
+        return is_later
     later_numbers, earlier_numbers = ([*map(int, version["numbers"].split("."))] for version in (later, earlier))
     # A shorter tag follows the latest release, so 7 can be higher than 7.0.
     is_floating = later_numbers != earlier_numbers and later_numbers == earlier_numbers[: len(later_numbers)]
-    return is_floating or later_numbers > earlier_numbers
+    return (is_floating and is_later) or later_numbers > earlier_numbers
 
 
 def _parse(image: str) -> _Reference:

@@ -130,7 +130,7 @@ def check_cron_jobs(states: ClusterStates, results: RunResults) -> RuleResults:
             run = f"run of {format_timestamp(ran_at)}"
             job_name = ObjectName("jobs", name.namespace, f"{name.name}-{int(ran_at.timestamp()) // 60}")
             job = states.after(job_name)
-            if reason := _reason_to_repeat(cron_job, newer, job, ran_at):
+            if reason := _reason_to_repeat(cron_job, newer, job, ran_at, has_diverged=states.has_diverged):
                 yield Effect(EffectCode.WORK_MAY_REPEAT, name, f"the {run} {reason}")
                 continue
             body = cron_job.body if cron_job.body.has(STATUS) else cron_job.body.with_empty(STATUS)
@@ -145,7 +145,9 @@ def check_cron_jobs(states: ClusterStates, results: RunResults) -> RuleResults:
             yield Effect(EffectCode.WORK_MAY_REPEAT, name, due)
 
 
-def _reason_to_repeat(restored: StoredObject, newer: StoredObject, job: StoredObject | None, ran_at: datetime) -> str:
+def _reason_to_repeat(
+    restored: StoredObject, newer: StoredObject, job: StoredObject | None, ran_at: datetime, *, has_diverged: bool
+) -> str:
     """Return an empty string if the last run has succeeded with the restored settings. `job` is that run, if it exists."""
     if job is not None and not _is_complete(job):
         return "has failed" if completion_evidence(job) else "had not finished"
@@ -153,7 +155,8 @@ def _reason_to_repeat(restored: StoredObject, newer: StoredObject, job: StoredOb
         return "had not finished"
     if job is None and ((succeeded_at := newer.body.timestamp(*_LAST_SUCCESS)) is None or succeeded_at < ran_at):
         return "is not known to have succeeded"
-    if restored.generation and restored.generation == newer.generation:
+    # Two histories can reach the same generation with different changes.
+    if restored.generation and restored.generation == newer.generation and not has_diverged:
         return ""
     has_same_schedule = all(restored.body.text(*path) == newer.body.text(*path) for path in (_SCHEDULE, _TIME_ZONE))
     return "" if has_same_schedule and _pod_spec(job or newer) == _pod_spec(restored) else "had other settings"

@@ -27,8 +27,10 @@ def has_older_records(records: ComparedRecords, clusters: Iterable[ClusterKeys],
     return False
 
 
-def was_restored_to_before(tree: HistoryTree, branch: HistoryBranch | None, *, snapshot_id: str, revision: int) -> bool:
-    """Return whether the recorded history shows that `branch` lacks data of a restore point."""
+def find_earlier_restore(
+    tree: HistoryTree, branch: HistoryBranch | None, *, snapshot_id: str, revision: int
+) -> int | None:
+    """Return the revision from which `branch` continues, if the recorded history shows that it precedes a restore point."""
     own_branch = tree.branch_of.get(snapshot_id)
     recoveries = {recovery.id: recovery for recovery in tree.recoveries}
     visited = set()
@@ -37,6 +39,6 @@ def was_restored_to_before(tree: HistoryTree, branch: HistoryBranch | None, *, s
         recovery = recoveries.get(branch.fork.recovery or "")
         start = recovery.revision if recovery is not None else branch.fork.shared_revision
         if start is not None and start < revision:
-            return True
+            return start
         branch = tree.branch_of.get(recovery.snapshot_id if recovery is not None else "", branch.parent)
-    return False
+    return None

@@ -87,6 +87,7 @@ class ComparedRecords:
         is_current: Whether the newer state is that of a running cluster, so that nothing else can have happened.
         diverged_before: The time of the restore point, if the other state was restored from an earlier one.
         find_restored: Returns all records of the restore point whose keys end with a name, including unselected ones.
+        shared_revision: The revision of that earlier restore point, if it is known.
     """
 
     restored: Mapping[bytes, KeyVersion]
@@ -95,6 +96,7 @@ class ComparedRecords:
     is_current: bool = False
     diverged_before: datetime | None = None
     find_restored: Callable[[str], Mapping[bytes, KeyVersion]] = lambda _: {}
+    shared_revision: int | None = None
 
     def without_newer_state(self) -> ComparedRecords:
         return ComparedRecords(self.restored, find_restored=self.find_restored)
@@ -114,7 +116,7 @@ class ClusterStates:
     """The objects of one Kubernetes cluster. They are decoded on each access, because they may not fit into memory.
 
     An object that cannot be decoded is treated as absent, and is added to `unreadable`. If the other state does not
-    continue from the restore point, only the objects that were created or modified after that point count as changed.
+    continue from the restore point, only the changes that it has made since its own restore count.
     """
 
     def __init__(self, records: ComparedRecords, keys: ClusterKeys, *, now: datetime) -> None:
@@ -126,6 +128,7 @@ class ClusterStates:
         self._newer = records.newer if records.newer is not None else {}
         self._changed = records.changed
         self._find_restored = records.find_restored
+        self._shared_revision = records.shared_revision or 0
         self._cluster_keys = keys
         self._keys: dict[str, dict[ObjectName, bytes]] = defaultdict(dict)
         for key in sorted({*records.restored, *records.changed}):
@@ -135,7 +138,8 @@ class ClusterStates:
             self._changed = {key for key in records.changed if self._is_later(key, time)}
 
     def _is_later(self, key: bytes, time: datetime) -> bool:
-        """An object that the other state lacks may not have been deleted, but never have existed there."""
+        if key not in self._newer:  # The object was deleted there only if it is from before the histories diverged.
+            return key in self._restored and self._restored[key].create_revision <= self._shared_revision
         old, new = (self._read(key, records) for records in (self._restored, self._newer))
         if new is None:
             return False

@@ -53,10 +53,14 @@ def check_volumes(states: ClusterStates, deletions: PendingDeletions) -> RuleRes
     yield from _check_attachments(states)
 
     for name, before, after in states.changes("persistentvolumes"):
+        if before is not None and after is None:
+            yield Effect(EffectCode.VOLUME_RETURNS, name, _describe_claim(before))
+
+
+def check_forgotten_volumes(states: ClusterStates) -> RuleResults:
+    for name, before, after in states.changes("persistentvolumes"):
         if after is not None and (before is None or before.uid != after.uid):
             yield Effect(EffectCode.VOLUME_FORGOTTEN, name, _describe_claim(after))
-        elif before is not None and after is None:
-            yield Effect(EffectCode.VOLUME_RETURNS, name, _describe_claim(before))
     for name, before, after in states.changes("persistentvolumeclaims"):
         if after is not None and after.body.text(*VOLUME_NAME) and (before is None or before.uid != after.uid):
             yield Effect(EffectCode.VOLUME_FORGOTTEN, name)
@@ -140,7 +144,9 @@ def _later_protection(name: ObjectName, volume: StoredObject, states: ClusterSta
             return "its newer version is unreadable" if name in states.unreadable else ""
         if newer.body.text(*_POLICY) == "Retain":
             return "it was set to Retain later"
-        if newer.body.text(*_CLAIM_UID) != volume.body.text(*_CLAIM_UID):
+        newer_claim = newer.body.text(*_CLAIM_UID)
+        # After a restore to an earlier point, the volume may not have had its claim yet, or may only be reserved for it.
+        if newer_claim != volume.body.text(*_CLAIM_UID) and (newer_claim or not states.has_diverged):
             return "its claim changed later"
     claim = claim_of(volume)
     if states.has_changed(claim) and (before := states.before(claim)) and (after := states.after(claim)):

@@ -52,18 +52,23 @@ class ImportedBackup:
 
 
 def import_temporarily(
-    place: Path | BackupPlace, request: ImportRequest, *, dependencies: BackupImportDependencies
+    place: Path | BackupPlace,
+    request: ImportRequest,
+    *,
+    dependencies: BackupImportDependencies,
+    keys: BackupKeys | None = None,
 ) -> ImportedBackup:
     """Choose, verify and import a backup. The store of `dependencies` must be empty.
 
-    The caller must report the newer files that could not be used, which are in `resolved.unusable`.
+    `keys` replace any that are stored with the backup. The caller must report the newer files that could not be used,
+    which are in `resolved.unusable`.
     """
     open_data = partial(open_backup, dependencies=dependencies)
     options = SearchOptions(dependencies, open_data, request.wal_dir)
     with resolve_backup(place, options) as resolved, open_data(resolved.source) as backup:
         source = resolved.source
         reject_avoidable_loss(backup.replay, source.name)
-        keys = read_keys(place, source, dependencies)
+        keys = keys or read_keys(place, source, dependencies)
         outcome = _TemporaryImport(
             source.name,
             shlex.quote(source.name),
@@ -98,7 +103,7 @@ class _TemporaryImport(FileImport):
         manifest = FileImport.build_manifest(self, snapshot_id, time, status, copy, seconds=seconds)
         if self._has_misleading_name(manifest):
             manifest = manifest.replace(source=manifest.source.replace(platform="etcd"))
-        if self.keys is None:
+        if self.keys is None or not self.keys.files:
             return manifest
         files = store_control_plane_files(
             self.dependencies.archive,

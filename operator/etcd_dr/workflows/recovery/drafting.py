@@ -22,6 +22,7 @@ from etcd_dr.domain.recovery.inspection.new_machines import lost_members
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planning.operator_keys import with_operator_key_tasks
 from etcd_dr.domain.recovery.steps import ReplaceFiles, RestoreControlPlaneFiles
+from etcd_dr.domain.recovery.undo import with_undo
 from etcd_dr.errors import UsageError
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.workflows.control_plane_files import ALL
@@ -86,7 +87,7 @@ def complete_plan(session: RecoverySession, draft: PlanDraft, options: PlanOptio
     plan = session.platform_checks.adjust_differences(plan, session.ports)
     plan = with_operator_key_tasks(plan, draft.result.catalog.value)
     session.check_encryption(plan)
-    return plan
+    return with_undo(plan, options.undo, draft.result.assessment)
 
 
 def _build_plan(

@@ -35,7 +35,12 @@ class _PlannedCluster(StoredRecord):
     cluster_id: str
 
 
+class _PlannedUndo(StoredRecord):
+    continues: str = ""
+
+
 class _PlanExcerpt(StoredRecord):
+    undo: _PlannedUndo | None = None
     source: _PlannedSource | None = None
     expected: _PlannedCluster | None = None
 
@@ -96,11 +101,14 @@ def _try_read(archive: Archive, recovery_id: str) -> RecordedRecovery | None:
     end = _ENDS.get(entry.kind, RecoveryEnd.UNFINISHED) if entry is not None else RecoveryEnd.UNFINISHED
     recovery = None
     if plan is not None and plan.source is not None:
+        snapshot_id = plan.source.name if plan.source.kind == "snapshot" else ""
+        if plan.undo is not None and plan.undo.continues:  # The source can be old data, which is not in the store.
+            snapshot_id = plan.undo.continues
         recovery = RecordedRecovery(
             recovery_id,
             end,
             min(changed_at, archive.context.clock.now()),
-            snapshot_id=plan.source.name if plan.source.kind == "snapshot" else "",
+            snapshot_id=snapshot_id,
             cluster_id=plan.expected.cluster_id if plan.expected is not None else "",
             is_trusted=entry is not None,
             revision=plan.source.revision,

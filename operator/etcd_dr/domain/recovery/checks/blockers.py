@@ -29,6 +29,7 @@ from etcd_dr.domain.recovery.checks.needs import Needs
 from etcd_dr.domain.recovery.checks.version_advice import VERSION_DIFFERS
 from etcd_dr.domain.recovery.data_loss.untested_etcd import UNTESTED_ETCD
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.planned_undo import INCOMPLETE_CHECK, LATER_RECOVERY_CHECK
 from etcd_dr.domain.workloads.impact import DATA_DESTRUCTION_CHECK
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
@@ -59,7 +60,7 @@ def ignorable_checks() -> frozenset[str]:
     platform_rules = (platform.checks for platform in PLATFORMS.values())
     return shared.union(
         _UNREADABLE_DATA,
-        {PASSWORD_CHECK, LEASES_CHECK},
+        {PASSWORD_CHECK, LEASES_CHECK, INCOMPLETE_CHECK, LATER_RECOVERY_CHECK},
         *_CODES_BY_REPAIR.values(),
         *(rules.checked_findings | rules.blocking_differences | rules.blocking_checks for rules in platform_rules),
     )

@@ -24,7 +24,11 @@ def with_version_choice(
     if options.match_snapshot_version:
         if comparison is not None and (rollback := comparison.plan_rollback(plan)) is not None:
             return rollback
-        raise _cannot_match_error(comparison, snapshots)
+        if options.undo is None or not options.undo.has_changed_version:
+            raise _cannot_match_error(comparison, snapshots)
+        if comparison is not None and comparison.differs:  # The user has not specified the flag, and cannot remove it.
+            advice = hint(comparison.match_version_hint(), "Fix that, or install the version yourself. Then try again.")
+            raise NothingPossible(describe_difference(comparison), subject=plan.cluster, next_step=advice)
     if comparison is None:
         return plan
     if not comparison.differs:

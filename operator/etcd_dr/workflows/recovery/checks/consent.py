@@ -8,6 +8,7 @@ from etcd_dr.domain.recovery.checks.leases import find_lease_risks
 from etcd_dr.domain.recovery.checks.risks import Risk, raise_unless_ignored
 from etcd_dr.domain.recovery.checks.workloads import find_workload_risks
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
+from etcd_dr.domain.recovery.undo import find_undo_risks
 from etcd_dr.hints import hint
 from etcd_dr.workflows.recovery.checks.password import find_password_risks
 from etcd_dr.workflows.recovery.session import RecoverySession
@@ -19,6 +20,7 @@ def find_risks(
 ) -> list[Risk]:
     """Return the risks for which the executor would stop, so that the user can be asked in advance."""
     return [
+        *find_undo_risks(position),
         *session.platform_checks.find_risks(position, open_ports),
         *find_password_risks(position, open_ports),
         *find_lease_risks(position),

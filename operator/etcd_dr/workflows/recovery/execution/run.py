@@ -41,6 +41,7 @@ from etcd_dr.domain.recovery.reporting.report import (
     with_safety_copies,
 )
 from etcd_dr.domain.recovery.steps import Disruption
+from etcd_dr.domain.recovery.undo import undo_command, undo_hint
 from etcd_dr.domain.text import escape_unprintable, format_count, format_timestamp
 from etcd_dr.errors import (
     Cancelled,
@@ -217,11 +218,8 @@ def abort_recovery(
             raise UsageError(
                 f"cannot abort the recovery because it already finished{time_suffix}",
                 subject=f"recovery {recovery_id}",
-                next_step=hint(
-                    "Rolling back the recovery would discard all writes made since it finished. The old data is "
-                    "still set aside on the nodes. For details, see the report:",
-                    ShellCommand(f"etcd-dr recover status {recovery_id}"),
-                ),
+                next_step=undo_hint(undo_command(plan, recorder.progress))
+                or hint("To see its steps, run:", ShellCommand(f"etcd-dr recover status {recovery_id}")),
                 context={"state": state.value},
             )
         if state is not RecoveryState.ABORTED:

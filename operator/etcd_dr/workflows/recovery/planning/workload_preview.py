@@ -50,7 +50,8 @@ def preview_workloads(
     except EtcdDrError as error:  # The plan may be run on another machine, which has the key and the space.
         comparison = Comparison.failed(plan, error)
     is_rollback = assessment.has_quorum and options.selector is not None and not options.match_snapshot_version
-    advice = partial_restore_hint(plan, comparison.discarded) if is_rollback else ""
+    # What a diverged cluster lacks may never have existed in it, so no deletion can be undone.
+    advice = partial_restore_hint(plan, comparison.discarded) if is_rollback and not comparison.has_diverged else ""
     discarded = comparison.discarded if step.is_kubernetes or options.selector is not None else None
     return with_comparison(plan, comparison.impact, comparison.clients.impact, discarded, advice=advice)
 

@@ -42,7 +42,7 @@ from etcd_dr.workflows.recovery.steps.disk_budget import guard_workspace_writes
 from etcd_dr.workflows.recovery.steps.execution import RecoveryExecution
 from etcd_dr.workflows.recovery.steps.newer_states import (
     NewerState,
-    is_recorded_as_older,
+    find_shared_revision,
     list_newer_states,
     member_state,
 )
@@ -54,13 +54,17 @@ _UNKNOWN_CLUSTER = ExpectedWorkloads(clusters=(RestoredCluster(),))
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """`writes` are the edits of Kubernetes objects, as the records of the revision that follows the restore point."""
+    """`writes` are the edits of Kubernetes objects, as the records of the revision that follows the restore point.
+
+    `has_diverged` is true if the other state continues from an earlier restore point, so that it lacks restored data.
+    """
 
     impact: WorkloadImpact
     discarded: DiscardedWrites
     clients: ClientComparison
     writes: Sequence[KeyVersion] = ()
     expected: ExpectedWorkloads = _UNKNOWN_CLUSTER
+    has_diverged: bool = False
 
     @classmethod
     def failed(cls, plan: Plan, problem: object) -> Comparison:
@@ -101,14 +105,14 @@ def read_final_holders(step: ProtectWorkloads, execution: RecoveryExecution) -> 
     state = member_state(max(members, key=lambda member: execution.final_revisions.get(member.node, 0)), execution)
     with (
         _noting_failure([], state.description),
-        _open_newer(state, execution, reserved_bytes=MARGIN_BYTES, stop=execution.context.raise_if_cancelled) as newer,
+        open_newer(state, execution, reserved_bytes=MARGIN_BYTES, stop=execution.context.raise_if_cancelled) as newer,
     ):
         return newer.leased_keys().holders_digest
     return ""
 
 
 @contextmanager
-def _open_newer(
+def open_newer(
     state: NewerState, execution: RecoveryExecution, *, reserved_bytes: int, stop: Callable[[], object]
 ) -> Iterator[IndexedState]:
     with ExitStack() as stack:
@@ -216,7 +220,7 @@ class _Comparer:
             raise RecoveryError(f"the comparison took longer than {format_duration(self._max_seconds)}")
 
     def _open(self, state: NewerState) -> AbstractContextManager[IndexedState]:
-        return _open_newer(state, self._execution, reserved_bytes=self._reserved_bytes, stop=self._stop)
+        return open_newer(state, self._execution, reserved_bytes=self._reserved_bytes, stop=self._stop)
 
     def _compare_with(self, state: NewerState) -> Comparison:
         with self._open(state) as newer:
@@ -233,21 +237,21 @@ class _Comparer:
                 is_same_cluster(self._keys.decrypt_records(records), keys) for keys in self._clusters
             ):
                 raise RecoveryError("it was emptied, or belongs to another Kubernetes cluster")
-            if self._clusters and self._has_diverged(state, records):
-                records = replace(records, diverged_before=_restore_time(self._execution.plan))
+            records = self._with_divergence(state, records)
             clients = self._compare_clients(difference, state)
             comparison = self._analyze(records, clients, until=state.at, revision=newer.versions.revision)
-        origin = ", which continues from an earlier restore point" if records.diverged_before is not None else ""
+        origin = ", which continues from an earlier restore point" if comparison.has_diverged else ""
         source = {"compared_with": state.description + origin, "source_flags": state.flags}
         return replace(comparison, impact=comparison.impact.model_copy(update=source))
 
-    def _has_diverged(self, state: NewerState, records: ComparedRecords) -> bool:
+    def _with_divergence(self, state: NewerState, records: ComparedRecords) -> ComparedRecords:
         # If the gate repeats the comparison, the database already has the edits, and therefore a higher revision.
         fetched = self._execution.facts_of(FetchSnapshot) or {}
         revision = int(fetched.get("revision") or self._revision)
-        if has_older_records(records, self._clusters, revision=revision):
-            return True
-        return is_recorded_as_older(state, self._step, self._execution, revision=revision)
+        shared = find_shared_revision(state, self._step, self._execution, revision=revision)
+        if shared is None and not has_older_records(records, self._clusters, revision=revision):
+            return records
+        return replace(records, diverged_before=_restore_time(self._execution.plan), shared_revision=shared)
 
     def _find_restored(self, name: str) -> Mapping[bytes, KeyVersion]:
         return LiveRecordMap(self._restored.index, self._find_named(name.encode()), stop=self._restored.stop)
@@ -276,12 +280,15 @@ class _Comparer:
         notes = tuple(dict.fromkeys(self._problems))
         since = _restore_time(self._execution.plan)
         unlisted = () if records.is_current else (f"any changes after {format_timestamp(until)} are not listed",)
-        period = DiscardedWrites(
-            since=since, until=max(since, until), revisions=max(0, revision - self._revision), notes=notes or unlisted
-        )
+        has_diverged = records.diverged_before is not None
+        revisions = max(0, revision - self._revision)
+        if has_diverged and (counted := self._execution.plan.chosen.loss.revisions) is not None:
+            revisions = counted  # The difference includes the revision bump.
+        period = DiscardedWrites(since=since, until=max(since, until), revisions=revisions, notes=notes or unlisted)
         writes = [self._next_version(key, value, records) for key, value in analysis.writes.items()]
         impact = analysis.impact.model_copy(update={"notes": notes if self._clusters else ()})
-        return Comparison(impact, summarize_discarded_writes(period, records), clients, writes, analysis.expected)
+        discarded = summarize_discarded_writes(period, records)
+        return Comparison(impact, discarded, clients, writes, analysis.expected, has_diverged)
 
     def _next_version(self, key: bytes, value: bytes | None, records: ComparedRecords) -> KeyVersion:
         revision = self._revision + 1

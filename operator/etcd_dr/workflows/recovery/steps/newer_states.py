@@ -13,7 +13,7 @@ from etcd_dr.domain.recovery.planning.source_choice import end_of_log
 from etcd_dr.domain.recovery.steps import ComparedMember, ProtectWorkloads, StopEtcd
 from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP, revision_of
 from etcd_dr.domain.text import format_timestamp
-from etcd_dr.domain.workloads.lineage import was_restored_to_before
+from etcd_dr.domain.workloads.lineage import find_earlier_restore
 from etcd_dr.errors import EtcdError, StoreError
 from etcd_dr.ports.files import PartialFile
 from etcd_dr.workflows.changes.build import apply_changes
@@ -72,18 +72,21 @@ def member_state(member: ComparedMember, execution: RecoveryExecution) -> NewerS
     )
 
 
-def is_recorded_as_older(
+def find_shared_revision(
     state: NewerState, step: ProtectWorkloads, execution: RecoveryExecution, *, revision: int
-) -> bool:
-    """Return whether the store shows that the state comes from a restore to a point before `revision`."""
+) -> int | None:
+    """Return the revision from which the state continues, if a restore is known to have returned it to before `revision`."""
+    undo = getattr(execution.plan, "undo", None)
+    if undo is not None and not undo.later_recoveries:
+        return min(undo.restored_revision or 0, revision)
     if not step.follows_recovery and state.revision < revision + MIN_BUMP // 2:
-        return False
-    snapshot_id = execution.plan.facts.snapshot_id
+        return None
+    snapshot_id = (undo.continues if undo is not None else "") or execution.plan.facts.snapshot_id
     with suppress(StoreError):
         catalog = read_catalog(execution.archive()).around(snapshot_id)
         branch = catalog.tree.branch_of.get(state.snapshot_id, catalog.timeline.head)
-        return was_restored_to_before(catalog.tree, branch, snapshot_id=snapshot_id, revision=revision)
-    return False
+        return find_earlier_restore(catalog.tree, branch, snapshot_id=snapshot_id, revision=revision)
+    return None
 
 
 def _stored_states(execution: RecoveryExecution, revision: int) -> Iterator[NewerState]:

@@ -1,0 +1,187 @@
+"""The `etcd-dr recover undo` command, which restores the data that a finished recovery has discarded."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from contextlib import ExitStack
+from datetime import UTC, datetime
+from typing import Any
+
+import click
+
+from etcd_dr.adapters.local_copies import find_local_copies
+from etcd_dr.cli.command import Command
+from etcd_dr.cli.invocation import Invocation, pass_invocation
+from etcd_dr.cli.recovery.old_data_import import TemporaryOldData
+from etcd_dr.cli.recovery.parameters import RestoreOptions, undo_options
+from etcd_dr.cli.recovery.restore import open_restore_session, require_confirmation, run_restore
+from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
+from etcd_dr.domain.recovery.undo import DiscardedData, format_undo_command
+from etcd_dr.domain.snapshots.control_plane_files import parse_name
+from etcd_dr.domain.snapshots.selection import AtRevision, ById, Selector
+from etcd_dr.domain.text import escape_unprintable
+from etcd_dr.errors import NothingPossible, RecoveryNotVouched
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.wiring.recovery import journal_sources, recoveries_dir
+from etcd_dr.workflows.recovery.dialog import RestoreRequest
+from etcd_dr.workflows.recovery.planning.choice import parse_plan_choice
+from etcd_dr.workflows.recovery.session import RecoverySession
+from etcd_dr.workflows.recovery.undo import selection
+from etcd_dr.workflows.recovery.undo.source import UndoSearch, UndoSources
+
+
+@click.command("recover undo", cls=Command)
+@click.argument(
+    "recovery_id",
+    metavar="[RECOVERY]",
+    required=False,
+    help="Recovery ID or ID prefix. Defaults to the last finished recovery.",
+)
+@undo_options
+@pass_invocation
+def undo(invocation: Invocation, *, recovery_id: str | None, **values: Any) -> int:
+    """Undo a finished restore or rebuild.
+
+    Restores the newest state that the recovery discarded, from the members' old data or from the safety snapshot. If
+    the recovery changed the version of the control plane or replaced control-plane files, that is reverted too.
+
+    An undo is an ordinary restore. It discards all writes since the recovery, shows its plan and its effects on
+    workloads, and changes no data until you confirm. You can resume it, abort it, and undo it.
+
+    To undo a recovery that has not finished, run `etcd-dr recover abort`.
+
+    Exit status: 65 if there is nothing to undo, or 69 if the discarded data is unavailable. With --dry-run, as for
+    `etcd-dr restore`.
+
+    Examples:
+      # Return to the data from before the last rollback
+      etcd-dr recover undo --allow-data-loss
+
+      # Show the effects on workloads, and change nothing
+      etcd-dr recover undo --dry-run
+    """
+    options = RestoreOptions(**values)
+    choice = parse_plan_choice(options, now=datetime.now(UTC))
+    require_confirmation(invocation, options, has_source=True)
+    with open_restore_session(invocation, options) as session, ExitStack() as cleanup:
+        old_data = selection.list_old_data(session.control_plane, deadline=session.ports().limits.node_deadline)
+        journal = session.journal()
+        recoveries = selection.list_recoveries(journal, old_data)
+        recovery = selection.select_recovery(recoveries, recovery_id, location=journal.location)
+        _require_trusted_journal(session, recovery.id, options.trust_unsigned)
+        discarded = selection.describe_recovery(recovery, recoveries)
+        choice = choice.with_options(trust_unsigned=tuple(set(options.trust_unsigned) - {recovery.id}))
+
+        importer = TemporaryOldData(invocation, session, cleanup, taken_at=discarded.undo.discarded_at)
+        copies = find_local_copies(recoveries_dir(session.state_dir, session.cluster))
+        paths = [copy.path for copy in copies if copy.recovery_id == recovery.id]
+        sources = UndoSearch(session, discarded, old_data, paths, importer, choice.options.trust_unsigned).run()
+        if sources.revision is None and not discarded.revisions and not sources.obstacles:
+            raise selection.nothing_to_undo_error(recovery, recoveries, because="it discarded no readable data")
+        choice = _choose_source(choice, discarded, sources, invocation)
+
+        if recovery.plan is None:
+            invocation.warn(
+                f"the journal of recovery {recovery.id} is not available here. If that recovery replaced control-plane "
+                "files, run the undo on the machine that has the journal."
+            )
+        if sources.imported is not None:
+            session = importer.add_to_session(sources.imported)
+            _report_import(invocation, sources)
+        command = f"etcd-dr recover undo {shlex.quote(recovery.id)}{options.format_args()}"
+        request = RestoreRequest(choice=choice, command=command, yes=options.yes, is_dry_run=options.dry_run)
+        return run_restore(invocation, session, request, verbose=options.verbose)
+
+
+def _require_trusted_journal(session: RecoverySession, recovery_id: str, trust_unsigned: Sequence[str]) -> None:
+    """A journal from the store selects the data and the files that the undo writes to the nodes."""
+    local, *stored = journal_sources(
+        session.shared_archive,
+        session.cluster,
+        state_dir=session.state_dir,
+        trust_unsigned=trust_unsigned,
+        target=session.target,
+    )
+    known = len(local.journal.entries(recovery_id)) + 1 if local.journal.plan(recovery_id) is not None else 0
+    for source in stored:
+        if source.journal.plan(recovery_id) is not None:
+            try:
+                source.require_trusted(recovery_id, range(known, len(source.journal.entries(recovery_id)) + 1))
+            except RecoveryNotVouched as error:
+                error.next_step = hint(
+                    "Anyone with write access to the store could have forged the journal. If you are sure that the "
+                    "recovery is yours, run:",
+                    ShellCommand(f"{format_undo_command(recovery_id).text} --trust-unsigned {recovery_id}"),
+                )
+                raise
+
+
+def _choose_source(
+    choice: RecoveryChoice, discarded: DiscardedData, sources: UndoSources, invocation: Invocation
+) -> RecoveryChoice:
+    """Return the choice that restores the source, with the version and the files that belong to it."""
+    stored = sources.stored
+    selector: Selector
+    if sources.imported is not None:
+        snapshot = sources.imported.snapshot
+        selector = ById(str(snapshot.id))
+    elif stored is not None:
+        snapshot = stored.snapshot
+        selector = AtRevision(stored.revision, stored.at) if stored.segments else ById(str(snapshot.id))
+    else:
+        raise _unavailable_error(discarded, sources)
+
+    saved_files = snapshot.manifest.control_plane_files
+    saved_paths = {parse_name(file.name)[1] for file in saved_files.files} if saved_files is not None else set()
+    if lost_paths := [path for path in discarded.replaced_files if path not in saved_paths]:
+        invocation.warn(
+            escape_unprintable(
+                f"the undo keeps these files as the recovery wrote them, because their originals are not available: "
+                f"{', '.join(lost_paths)}"
+            )
+        )
+    missing = sources.describe_missing_writes(discarded)
+    planned = discarded.undo.replace(
+        continues=str(stored.snapshot.id) if stored is not None else "",
+        missing=missing,
+        obstacles=tuple(sources.obstacles) if missing else (),
+    )
+    options = choice.options
+    return choice.with_restore_point(selector).with_options(
+        undo=planned,
+        match_snapshot_version=options.match_snapshot_version or planned.has_changed_version,
+        restore_files=(*options.restore_files, *(path for path in discarded.replaced_files if path in saved_paths)),
+    )
+
+
+def _unavailable_error(discarded: DiscardedData, sources: UndoSources) -> NothingPossible:
+    subject = f"recovery {discarded.undo.recovery_id}"
+    if sources.obstacles:
+        retry = hint("Then run the undo again:", format_undo_command(discarded.undo.recovery_id))
+        return NothingPossible(
+            "cannot read the discarded data", subject=subject, next_step=hint(*sources.obstacles, retry)
+        )
+    stored = "the store has no usable snapshot of it"
+    if discarded.safety_snapshot_id:
+        stored = f"safety snapshot {discarded.safety_snapshot_id} is missing, damaged or unsigned"
+    return NothingPossible(
+        f"the discarded data is gone: it is no longer on {', '.join(discarded.revisions)}, this machine has no copy, "
+        f"and {stored}",
+        subject=subject,
+        next_step=hint(
+            f"The state directory of {discarded.run_by}, who ran the recovery, may have a copy. If so, run the undo "
+            "there. Otherwise, choose another restore point:",
+            ShellCommand("etcd-dr snapshot list"),
+        ),
+    )
+
+
+def _report_import(invocation: Invocation, sources: UndoSources) -> None:
+    if (imported := sources.imported) is not None:
+        invocation.note(
+            escape_unprintable(
+                f"{sources.origin} has the newest discarded data (revision {sources.revision}). It is called snapshot "
+                f"{imported.snapshot.id} below"
+            )
+        )
