@@ -1,11 +1,11 @@
-"""The check of the workloads after a restore, on a real API server. The tests write the statuses themselves."""
+"""The check of the workloads after a recovery, on a real API server. The tests write the statuses themselves."""
 
 from __future__ import annotations
 
 import json
 import re
 from dataclasses import replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import partial
 
 import pexpect
@@ -16,6 +16,7 @@ from etcd_dr.adapters.kubernetes.workloads import KubeWorkloadApi
 from etcd_dr.domain.operator.recovery_requests import summarize_report
 from etcd_dr.domain.recovery.reporting.report import RecoveryReport
 from etcd_dr.domain.workloads.expected import ExpectedWorkload
+from etcd_dr.domain.workloads.uptime import MIN_UPTIME_SECONDS
 from etcd_dr.wiring.platform import PlatformWiring
 from etcd_dr.workflows.recovery.applications import observer as observer_module
 from etcd_dr.workflows.recovery.applications.observer import WorkloadObserver
@@ -29,6 +30,7 @@ pytestmark = pytest.mark.suite("integration")
 
 LEASES = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
 FUTURE = datetime(2999, 1, 1, tzinfo=UTC)
+LONG_AGO = datetime(2001, 1, 1, tzinfo=UTC)
 UNREACHABLE = "node.kubernetes.io/unreachable"
 
 
@@ -47,9 +49,10 @@ class Cluster:
         self.api.create("/api/v1/nodes", {"metadata": {"name": name}, "status": {"conditions": conditions}})
         self.api.create(LEASES, {"metadata": {"name": name}})
 
-    def report(self, *nodes):
+    def report(self, *nodes, at=None):
+        renewed_at = at or datetime.now(UTC)
         for name in nodes:
-            self.api.merge(f"{LEASES}/{name}", {"spec": {"renewTime": f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%S.%f}Z"}})
+            self.api.merge(f"{LEASES}/{name}", {"spec": {"renewTime": f"{renewed_at:%Y-%m-%dT%H:%M:%S.%f}Z"}})
 
     def add_workload(self, name, *nodes, resource="deployments"):
         """Create a workload with a ready pod on each Node."""
@@ -77,9 +80,12 @@ class Cluster:
     def pods(self):
         return f"/api/v1/namespaces/{self.namespace}/pods"
 
-    def set_pod(self, name, *, waiting=None):
+    def set_pod(self, name, *, waiting=None, started_at=LONG_AGO, restarts=0):
         ready = {"type": "Ready", "status": str(waiting is None), "message": str(datetime.now(UTC))}
-        container = {"name": "app", "state": {"waiting": waiting} if waiting else {"running": {}}}
+        state = {"waiting": waiting} if waiting else {"running": {"startedAt": f"{started_at:%Y-%m-%dT%H:%M:%SZ}"}}
+        container = {"name": "app", "state": state, "restartCount": restarts}
+        if restarts:
+            container["lastState"] = {"terminated": {"exitCode": 3}}
         self.api.merge(
             f"{self.pods}/{name}/status", {"status": {"conditions": [ready], "containerStatuses": [container]}}
         )
@@ -163,6 +169,58 @@ def test_reason_comes_from_the_pod_or_from_a_warning_since_the_restore(cluster):
     assert "describe pods/web-w1" in web.next_step
     assert (vague.reason, database.reason) == ("ContainerCreating", "FailedAttachVolume: disk in use")
     assert (deleted.state, deleted.reason) == ("unavailable", "it no longer exists")
+
+
+@pytest.mark.parametrize("node_year", [2002, 2500])
+def test_container_counts_after_it_has_stayed_up_whatever_the_time_on_its_node(cluster, node_year):
+    node_time = datetime(node_year, 1, 1, tzinfo=UTC)
+    for name in ("old", "new", "restarted", "crashing"):
+        cluster.add_workload(name, "w1")
+    cluster.mark_restore()
+    cluster.report("w1", "w2", at=node_time)
+    cluster.set_pod("old-w1", started_at=node_time - timedelta(seconds=MIN_UPTIME_SECONDS), restarts=7)
+    cluster.set_pod("new-w1", started_at=node_time)
+    cluster.set_pod("restarted-w1", started_at=node_time, restarts=1)
+    cluster.set_pod("crashing-w1", started_at=node_time)
+    observer = WorkloadObserver(
+        KubeWorkloadApi(cluster.api), cluster.context, cluster.revision, FUTURE, FUTURE, has_restarted_kubelets=False
+    )
+
+    def observe():
+        return {status.name: status for status in observer.observe(None) if status.namespace == cluster.namespace}
+
+    first = observe()
+    cluster.context.clock.advance(MIN_UPTIME_SECONDS)
+    cluster.set_pod("crashing-w1", started_at=node_time + timedelta(seconds=25), restarts=1)
+    second = observe()
+
+    assert {name: (first[name].state, second[name].state) for name in first} == {
+        "old": ("available", "available"),
+        "new": ("unknown", "available"),
+        "restarted": ("unavailable", "available"),
+        "crashing": ("unknown", "unavailable"),
+    }
+    assert "restart 1, after exit code 3" in second["crashing"].reason
+    assert "describe pods/crashing-w1" in second["crashing"].next_step
+
+
+@pytest.mark.parametrize(("name", "is_awaited"), [("broken", False), ("web", True)])
+def test_pod_that_was_unready_before_the_recovery_is_not_awaited(cluster, name, is_awaited):
+    failure = {"reason": "ImagePullBackOff", "message": "not found"}
+    cluster.add_workload("broken", "w1")
+    cluster.add_workload("web", "w1")
+    cluster.set_pod("broken-w1", waiting=failure)
+    cluster.mark_restore()
+    cluster.report("w1", "w2")
+    cluster.set_pod(f"{name}-w1", waiting=failure)
+    api, revision = KubeWorkloadApi(cluster.api), cluster.revision
+    observer = WorkloadObserver(
+        api, cluster.context, revision, FUTURE, FUTURE, has_restarted_kubelets=False, earlier_revisions=[revision]
+    )
+
+    [status] = observer.observe([ExpectedWorkload(resource="deployments", namespace=cluster.namespace, name=name)])
+
+    assert (status.state, observer.is_settled) == ("unavailable", not is_awaited)
 
 
 def test_workload_that_was_scaled_to_zero_is_not_available(cluster):
@@ -284,6 +342,41 @@ def test_restore_reports_the_workloads_and_a_later_command_checks_again(
     elsewhere = site.cli("recover", "status", recovery_id, "--state-dir", tmp_path / "other", "-o", "json").document
     assert (elsewhere["availability"]["available"], bool(elsewhere["availability"]["notes"])) == (1, True)
     assert list(differences(examples()["restore"]["report"]["availability"], elsewhere["availability"])) == []
+
+    site.cli.environment["KUBECONFIG"] = str(kube_apiserver.admin_kubeconfig)
+    assert "not checked: no kubeconfig of the restored cluster" in site.cli("recover", "status", recovery_id).out
+
+
+def test_start_reports_the_workloads_if_the_kubeconfig_leads_to_its_etcd(
+    fresh_kube_apiserver, kube_apiserver, tmp_path, monkeypatch
+):
+    server = fresh_kube_apiserver()
+    site = LocalNodes(server.etcd, tmp_path)
+    site.cli.environment["KUBECONFIG"] = str(server.admin_kubeconfig)
+    monkeypatch.setattr(PlatformWiring, "recovery_limits", lambda *_: replace(RecoveryLimits(), workloads_deadline=0))
+    with open_admin_api(server) as api:
+        cluster = Cluster(api, "default")
+        for node, workload in (("w1", "payroll"), ("dead", "web")):
+            cluster.add_node(node)
+            cluster.add_workload(workload, node)
+        assert site.cli("snapshot", "save").status == 0
+        server.kill()
+        for member in server.etcd.members:
+            member.stop()
+
+        result = site.cli("restore", "--yes", "-o", "json")
+
+        assert (result.status, result.document["report"]["way"]) == (0, "start"), result.err
+        assert "cannot use the Kubernetes API" in result.document["report"]["availability"]["problem"]
+        recovery_id = result.document["recovery_id"]
+        server.start()
+        cluster.report("w1")
+        cluster.set_pod("payroll-w1")
+
+    availability = site.cli("recover", "status", recovery_id, "-o", "json").document["availability"]
+    states = {workload["name"]: workload["state"] for workload in availability["workloads"]}
+    assert states == {"payroll": "available", "web": "unknown"}
+    assert re.search(r"workloads +1 of 2 are available", site.cli("recover", "status", recovery_id).out)
 
     site.cli.environment["KUBECONFIG"] = str(kube_apiserver.admin_kubeconfig)
     assert "not checked: no kubeconfig of the restored cluster" in site.cli("recover", "status", recovery_id).out

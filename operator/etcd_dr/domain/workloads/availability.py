@@ -1,4 +1,4 @@
-"""The state of the workloads after a restore, as it is shown in the summary, the JSON output and the report."""
+"""The state of the workloads after a recovery, as it is shown in the summary, the JSON output and the report."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class WorkloadStatus(_AvailabilityRecord):
     namespace: str
     name: str
     state: WorkloadState
-    ready: int = Field(description="the number of pods that are known to be ready")
+    ready: int = Field(description="the number of pods that are known to be ready, and have stayed up")
     required: int = Field(description="the number of ready pods with which the workload is as available as it was")
     reason: str = ""
     next_step: str = ""
@@ -43,7 +43,7 @@ class WorkloadStatus(_AvailabilityRecord):
 
 
 class WorkloadAvailability(_AvailabilityRecord):
-    """The result of checking the Deployments, StatefulSets and DaemonSets that were available at the restore point."""
+    """The result of checking the Deployments, StatefulSets and DaemonSets after a recovery."""
 
     checked_at: AwareDatetime
     expected: int = 0
@@ -104,7 +104,7 @@ def markdown_section(availability: WorkloadAvailability) -> str:
     table = ["| Workload | Namespace | State | Ready pods | Reason |", "| --- | --- | --- | --- | --- |", *rows]
     evicted = format_count(availability.evicted_pods, "pod")
     blocks = [
-        "## Workloads after the restore",
+        "## Workloads after the recovery",
         f"Result: {availability.summary}.",
         f"The check evicted {evicted} from lost Nodes." if availability.evicted_pods else "",
         "\n".join(table) if rows else "",

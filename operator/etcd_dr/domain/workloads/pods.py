@@ -26,7 +26,7 @@ _TEMPLATES = {
     "Job": (SPEC, ObjectField(6, "template")),
     "CronJob": (SPEC, ObjectField(5, "jobTemplate"), SPEC, ObjectField(6, "template")),
 }
-_STATUS_LISTS = (ObjectField(8, "containerStatuses"), ObjectField(10, "initContainerStatuses"))
+STATUS_LISTS = (ObjectField(8, "containerStatuses"), ObjectField(10, "initContainerStatuses"))
 _CONDITIONS = (STATUS, ObjectField(2, "conditions"))
 _CLAIM = ObjectField(10, "persistentVolumeClaim")
 _HOST_PATH = ObjectField(1, "hostPath")
@@ -106,7 +106,7 @@ def has_finished(pod: StoredObject) -> bool:
 
 def has_started(pod: StoredObject, container: str = "") -> bool:
     """Return whether a container has ever run. By default, any container counts."""
-    statuses = (status for field in _STATUS_LISTS for status in pod.body.parts(STATUS, field))
+    statuses = (status for field in STATUS_LISTS for status in pod.body.parts(STATUS, field))
     selected = [status for status in statuses if container in ("", status.text(NAME))]
     if not selected:
         return pod.body.text(STATUS, PHASE) != "Pending"

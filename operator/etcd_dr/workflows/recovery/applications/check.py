@@ -1,7 +1,8 @@
-"""Checks whether the workloads that were available at the restore point are available again.
+"""Checks whether the workloads are available after a recovery that has ended an interruption of Kubernetes.
 
-The check follows a finished restore and is not part of its journal. No result, failure or interruption changes the
-outcome of the recovery.
+After a restore, these are the workloads that were available at the restore point. After any other method, they are all
+current workloads. The check is not part of the journal. No result, failure or interruption changes the outcome of the
+recovery or its recovery time.
 """
 
 from __future__ import annotations
@@ -19,11 +20,12 @@ from etcd_dr.domain.recovery.steps import FetchSnapshot
 from etcd_dr.domain.text import format_count
 from etcd_dr.domain.workloads.availability import WorkloadAvailability
 from etcd_dr.domain.workloads.expected import RestoredCluster
-from etcd_dr.domain.workloads.readiness import FINAL_REASONS
+from etcd_dr.domain.workloads.uptime import MIN_UPTIME_SECONDS
 from etcd_dr.errors import ApiUnreachable, Cancelled, EtcdDrError, KubernetesError
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.kubernetes import ApiAccess, WorkloadApi
 from etcd_dr.workflows.recovery.applications.observer import WorkloadObserver
+from etcd_dr.workflows.recovery.applications.stored_clusters import stores_cluster
 from etcd_dr.workflows.recovery.applications.stranded_pods import StrandedPods
 from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome, write_report
 from etcd_dr.workflows.recovery.steps.execution import RecoveryPorts
@@ -46,10 +48,16 @@ class Waiting:
 
 
 def has_workloads(outcome: RecoveryOutcome) -> bool:
-    """Return whether the recovery is a finished restore whose restore point may have had available workloads."""
+    """Return whether the recovery has finished, and may have workloads to check."""
     if outcome.state is not RecoveryState.FINISHED or outcome.report.verified_at is None:
         return False
-    return any(cluster.workloads != () for cluster in restored_clusters(outcome.plan, outcome.progress))
+    return any(cluster.workloads != () for cluster in _list_clusters(outcome))
+
+
+def _list_clusters(outcome: RecoveryOutcome) -> tuple[RestoredCluster, ...]:
+    if outcome.plan.checks_current_workloads:
+        return (RestoredCluster(),)
+    return restored_clusters(outcome.plan, outcome.progress)
 
 
 def await_workloads(
@@ -67,6 +75,8 @@ def await_workloads(
     needs_user = get_platform(outcome.plan.platform).reporting.urgent_tasks(outcome.report.kubernetes)
     seconds = 0.0 if needs_user else ports.limits.workloads_deadline
     availability = _Check(outcome, ports, kubeconfig, seconds, waiting).run()
+    if availability is None:
+        return outcome
     report = with_availability(outcome.report, availability)
     try:
         write_report(report, outcome.plan, ports.journal.entries(outcome.plan.recovery_id), ports)
@@ -76,8 +86,10 @@ def await_workloads(
     return replace(outcome, report=report)
 
 
-def check_workloads(outcome: RecoveryOutcome, ports: RecoveryPorts, *, kubeconfig: Path | None) -> WorkloadAvailability:
-    """Observe the workloads of a past restore once. Nothing is changed."""
+def check_workloads(
+    outcome: RecoveryOutcome, ports: RecoveryPorts, *, kubeconfig: Path | None
+) -> WorkloadAvailability | None:
+    """Observe the workloads of a past recovery once. Nothing is changed."""
     return _Check(outcome, ports, kubeconfig, 0.0, None).run()
 
 
@@ -87,6 +99,10 @@ class _NoAccess(Exception):
     def __init__(self, reason: str = _NO_ACCESS, *, wait_seconds: float = 0.0) -> None:
         super().__init__(reason)
         self.wait_seconds = wait_seconds
+
+
+class _NoKubernetes(Exception):
+    """A node's own API server has no `kube-system` namespace, so Kubernetes has never run on the data."""
 
 
 class _Check:
@@ -106,16 +122,18 @@ class _Check:
         self._clock = ports.context.clock
         self._started_at = self._clock.monotonic()
         self._has_waited = False
-        self._clusters = restored_clusters(outcome.plan, outcome.progress)
+        self._clusters = _list_clusters(outcome)
         self._result = WorkloadAvailability(checked_at=self._clock.now(), problem="the check was skipped")
 
-    def run(self) -> WorkloadAvailability:
+    def run(self) -> WorkloadAvailability | None:
         try:
             with ExitStack() as stack:
                 self._watch(*self._connect(stack))
         except (Cancelled, KeyboardInterrupt):  # A second Ctrl-C interrupts a request.
             notes = (*self._result.notes, "the wait was skipped")
             return self._result.model_copy(update={"notes": notes})
+        except _NoKubernetes:
+            return None
         except _NoAccess as error:
             return WorkloadAvailability(checked_at=self._clock.now(), problem=str(error))
         except Exception as error:  # noqa: BLE001 - the summary of the finished recovery must still be printed
@@ -181,11 +199,19 @@ class _Check:
             seconds = self._seconds if isinstance(access, ApiAccess) else self._seconds / 2
             reason = f"cannot use the Kubernetes API: {error}"
             raise _NoAccess(reason, wait_seconds=seconds if is_starting else 0.0) from error
+        is_own_node = isinstance(access, ApiAccess)
+        if system is None:
+            raise _NoKubernetes if is_own_node and not any(cluster.uid for cluster in self._clusters) else _NoAccess
         for cluster in self._clusters:
-            is_own_node = isinstance(access, ApiAccess) and len(self._clusters) == 1 and not cluster.uid
-            if is_own_node or (system is not None and system.uid == cluster.uid):
+            if system.uid == cluster.uid:
                 return api, cluster
+        if len(self._clusters) == 1 and not self._clusters[0].uid and (is_own_node or self._is_stored(system.uid)):
+            return api, self._clusters[0]
         raise _NoAccess
+
+    def _is_stored(self, system_uid: str) -> bool:
+        etcd = self._ports.etcd
+        return etcd is not None and stores_cluster(etcd, system_uid, deadline=self._ports.limits.call_deadline)
 
     # Observing the workloads
 
@@ -209,31 +235,47 @@ class _Check:
                 self._result = WorkloadAvailability(
                     checked_at=self._clock.now(), notes=self._list_notes(cluster), evicted_pods=stranded.evicted_count
                 ).with_workloads(statuses)
-                is_settled = all(workload.reason in FINAL_REASONS for workload in self._result.missing)
+                is_settled = observer.is_settled
             # A controller needs a moment to pass a pod's status on, so one observation is not enough.
             if is_settled and was_settled:
                 return
             was_settled = is_settled
             seconds = max(_INTERVAL_SECONDS, self._clock.monotonic() - observed_at)  # A large cluster is already busy.
-            if not self._wait(limit_seconds=self._seconds, seconds=seconds):
+            # A pod that has started just in time must not be reported as missing only because it is new.
+            extra_seconds = MIN_UPTIME_SECONDS if self._seconds and observer.awaits_uptime else 0.0
+            if not self._wait(limit_seconds=self._seconds + extra_seconds, seconds=seconds):
                 return
 
     def _make_observer(self, api: WorkloadApi) -> WorkloadObserver:
         plan, report = self._outcome.plan, self._outcome.report
         restored_at = (report.verified_at or self._clock.now()).replace(microsecond=0)
-        facts = self._outcome.progress.facts
-        revisions = (facts.get(step.id, {}).get("revision") for step in plan.steps if isinstance(step, FetchSnapshot))
+        # An API server whose etcd had quorum could still be read, so the kubelets have kept their lists of pods.
+        has_kept_watches = plan.facts.has_quorum and plan.expected is None
+        revision = self._recovered_revision()
+        # Unlike a new cluster, the existing cluster gets writes from the kubelets before it is verified.
+        before_start = plan.highest_revision_seen if plan.expected is None else None
         return WorkloadObserver(
             api,
             self._waiting.context,
-            revision=max(int(revision or 0) for revision in revisions) + 1,  # The edits have the next revision.
+            revision=revision,
             restored_at=restored_at,
-            synced_at=self._api_started_at() + _KUBELET_SYNC,
+            synced_at=restored_at if has_kept_watches else self._api_started_at() + _KUBELET_SYNC,
             has_restarted_kubelets=bool(report.kubernetes.get("pod_ran_on")),
+            earlier_revisions=[*filter(None, (before_start, revision))] if plan.checks_current_workloads else (),
+            released_nodes=[node.name for node in report.pod_release.nodes] if report.pod_release is not None else (),
         )
 
+    def _recovered_revision(self) -> int:
+        """Return the revision after which every write shows that its author is running."""
+        plan = self._outcome.plan
+        if plan.checks_current_workloads:
+            return int(self._outcome.report.verification.get("current_revision") or plan.highest_revision_seen or 0)
+        facts = self._outcome.progress.facts
+        revisions = (facts.get(step.id, {}).get("revision") for step in plan.steps if isinstance(step, FetchSnapshot))
+        return max(int(revision or 0) for revision in revisions) + 1  # The edits have the next revision.
+
     def _api_started_at(self) -> datetime:
-        """Return the first time at which an API server is known to have served the restored data."""
+        """Return the first time at which an API server is known to have served the recovered data."""
         report = self._outcome.report
         checks = {step.id for step in self._outcome.plan.steps if step.checks_kubernetes}
         times = [entry.at for entry in report.timeline if entry.step in checks and entry.kind == EntryKind.DONE]
@@ -243,7 +285,7 @@ class _Check:
 
     def _list_notes(self, cluster: RestoredCluster) -> tuple[str, ...]:
         notes = []
-        if cluster.workloads is None:
+        if cluster.workloads is None and not self._outcome.plan.checks_current_workloads:
             notes.append("this includes any that were not available at the restore point")
         if others := len(self._clusters) - 1:
             notes.append(f"not checked: {format_count(others, 'other Kubernetes cluster')} in this etcd")
