@@ -58,7 +58,8 @@ refer to Kubernetes objects, because the Kubernetes API may be down during a rec
   set them individually (`ETCD_DR_ENCRYPTION__RECIPIENTS__0`). A variable that matches no key is an error, except for
   the variables that Kubernetes sets for a Service named `etcd-dr`.
 - **Precedence**, from highest to lowest: flags, `ETCD_DR_STORE` and `ETCD_DR_CLUSTER`, `ETCD_DR_…` overrides, the file,
-  and etcdctl's `ETCDCTL_…` variables. etcdctl's variables apply only if no file configures the cluster.
+  and etcdctl's `ETCDCTL_…` variables. etcdctl's variables apply only if no file configures the cluster. On a
+  control-plane node, the [installed release](../how-to/run-commands.md#use-the-installed-release) can replace the file.
 
 On this page, sections with only a few settings are listed in the table of their parent section, using dot notation. For
 example, `log.level` refers to the `level` key in the `log` section. If your file has a key that is not listed here,

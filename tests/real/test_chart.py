@@ -356,6 +356,17 @@ def test_notes_are_short_and_list_what_to_keep(chart: Chart) -> None:
     assert repeated_statements(text) == []
 
 
+def test_notes_omit_a_store_that_the_cluster_has_left(chart: Chart, tmp_path: Path) -> None:
+    values = yaml.safe_load(KUBEADM.read_text())
+    values["config"]["stores"].insert(0, {"name": "old", "s3": {"bucket": "retired-backups"}})
+    (tmp_path / "values.yaml").write_text(yaml.safe_dump(values))
+
+    text = release_notes(chart, tmp_path / "values.yaml")
+
+    assert "s3://company-backups" in text
+    assert "retired-backups" not in text
+
+
 def test_notes_run_only_commands_in_the_pod_that_a_pinned_image_has(chart: Chart) -> None:
     text = release_notes(chart, ALL_VALUES)
 

@@ -256,6 +256,7 @@ def test_only_the_cluster_of_this_node_is_used(node: Node) -> None:
     [
         ({"config.stores[0].s3.endpoint": "http://minio.storage.svc:9000"}, "valid only in a pod"),
         ({"config.stores[0].s3.endpoint": "http://kubernetes.default:9000"}, "valid only in a pod"),
+        ({"env": [{"name": "AWS_ENDPOINT_URL", "value": "http://$(NODE_IP):9000"}]}, "valid only in a pod"),
         ({"hostNetwork": False}, "valid only in a pod"),
         ({"storeCredentials.secretName": ""}, "cloud identity"),
         ({"config.encryption": {"recipients_files": ["/etc/kubernetes/recipients"]}}, "not in a Secret"),

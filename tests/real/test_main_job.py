@@ -5,6 +5,7 @@ The steps form one test, because each depends on the state that the previous ste
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from pathlib import Path
 
@@ -13,6 +14,7 @@ import pytest
 from real.forgery import forge_snapshot
 from real.kubeadm.applications import Applications
 from real.kubeadm.disasters import ALL_CERTIFICATES, expire_files
+from real.kubeadm.machines import wait_for
 from real.kubeadm.operator_replicas import assert_replicas_are_spread
 from real.kubeadm.production import WORKER, ProductionSite
 from real.kubeadm.reprovisioning import last_report, recovery_files
@@ -31,6 +33,7 @@ def test_backs_up_restores_and_reprovisions_the_cluster(
 ) -> None:
     site = make_site(ProductionSite, 3)
     user = site.install_with_frequent_backups(stock_program("helm"))
+    check_status_on_a_node(site)
     rehearse_the_recovery(user)
 
     applications = Applications(site, WORKER, stock_program("busybox"))
@@ -60,6 +63,21 @@ def test_backs_up_restores_and_reprovisions_the_cluster(
     applications.assert_unharmed()
     assert_replicas_are_spread(site)
     site.wait_for_scheduled_snapshot(user)
+
+
+def check_status_on_a_node(site: ProductionSite) -> None:
+    """Root has no configuration, store or credentials, so all settings come from the release."""
+    root = site.user(site.machines[0], "root")
+
+    def has_current_backups() -> bool:
+        result = root.run("etcd-dr status -o json")
+        assert "using the settings of the release kube-system/etcd-dr" in result.stderr, result.stdout + result.stderr
+        [cluster] = json.loads(result.stdout)["clusters"]
+        assert cluster["cluster"] == "prod"
+        assert not {"schedule.none", "signature.unchecked"} & {r["code"] for r in cluster["readiness"]["reasons"]}
+        return cluster["backups"] == "current"  # A busy machine can delay a snapshot.
+
+    wait_for("current backups", has_current_backups, seconds=180, every=5)
 
 
 def rehearse_the_recovery(user: User) -> None:

@@ -122,14 +122,14 @@ def test_recreating_an_invalid_marker_clears_its_warning(operator: OperatorHarne
     assert on_status_page(operator) == {}
 
 
-def test_unknown_schedule_is_a_warning_only_after_the_scheduled_snapshots_stop(operator: OperatorHarness) -> None:
+def test_store_alone_has_a_warning_only_after_the_scheduled_snapshots_stop(operator: OperatorHarness) -> None:
     record_dry_run(operator)
     assert with_only_the_store(operator) == {}
 
     operator.clock.advance(37 * HOUR)
     operator.take_snapshot()
 
-    assert with_only_the_store(operator).keys() == {"schedule.none"}
+    assert with_only_the_store(operator).keys() == {"operator.absent"}
 
 
 def test_dry_run_counts_for_90_days_also_if_it_is_read_from_the_index(operator: OperatorHarness) -> None:

@@ -16,6 +16,7 @@ from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.status import BackupState, ClusterOverview, EtcdState
 from etcd_dr.workflows.readiness.settings import read_store
 from etcd_dr.workflows.snapshots.store_move import write_store_move
+from fakes.etcd import FakeEtcdConnector
 from scenarios.copied_cluster import running_cluster
 from scenarios.status_commands import StatusCommands
 
@@ -50,7 +51,7 @@ def resize(operator: OperatorHarness, voters: int) -> None:
     del cluster.members[voters:]
     while len(cluster.members) < voters:
         cluster.add_learner(f"m{len(cluster.members) + 1}").is_learner = False
-    operator.connector = type(operator.connector)(cluster)
+    operator.connector = FakeEtcdConnector(cluster)
     operator.restart()
 
 

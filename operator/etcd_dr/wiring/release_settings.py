@@ -63,6 +63,8 @@ class ReleaseReader:
         self._variables = release.read_variables(_VARIABLE_PREFIXES)
         for value in self._variables.values():
             _reject_config_map(value)
+            if value.kind == "Deployment" and b"$(" in value.content:
+                raise ConfigError(f"its variable {value.key} refers to another variable, and is valid only in a pod")
         self._environment = {name: value.content.decode(errors="replace") for name, value in self._variables.items()}
         self.pod_config = parse_config(
             release.read_configuration(), self._environment, subject="", directory=Path(CONFIG_PATH).parent

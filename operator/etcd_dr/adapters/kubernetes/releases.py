@@ -123,8 +123,8 @@ class Release:
         relative = posixpath.normpath(
             posixpath.join(mount.get("subPath") or "", posixpath.relpath(path, mount["mountPath"]))
         )
-        volume = next((volume for volume in self._pod.get("volumes") or () if volume["name"] == mount["name"]), {})
-        for kind, name, items in _volume_sources(volume):
+        volumes = {volume["name"]: volume for volume in self._pod.get("volumes") or ()}
+        for kind, name, items in _volume_sources(volumes.get(mount["name"], {})):
             keys = {item["path"]: item["key"] for item in items} if items else {relative: relative}
             if relative in keys and (value := self._read_key(kind, name, keys[relative])) is not None:
                 return value

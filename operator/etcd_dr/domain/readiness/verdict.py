@@ -48,6 +48,7 @@ _REASON_CODES = {
 """The released reason codes that differ from the finding's code."""
 _SUPERSEDED_BY: Mapping[str, Collection[str]] = {
     "snapshot.stale": ("schedule.none",),
+    "operator.absent": ("snapshot.stale",),
     "objective.rpo": ("snapshot.never", "cluster.mismatch"),
     "objective.rto": ("snapshot.never", "cluster.mismatch"),
 }

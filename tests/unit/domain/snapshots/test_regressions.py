@@ -105,6 +105,6 @@ def test_ignores_a_cleared_alarm() -> None:
 
 
 def test_old_regressions_expire_because_they_cannot_be_acknowledged() -> None:
-    complete = with_voters(with_files(snapshot("2026-06-01"), CA_KEY, SA_KEY), 3)
+    complete = with_files(snapshot("2026-06-01"), CA_KEY, SA_KEY)
 
-    assert regression_codes(complete, with_voters(snapshot("2026-08-01"), 1), with_voters(THIRD, 1)) == []
+    assert regression_codes(complete, snapshot("2026-08-01"), THIRD) == []

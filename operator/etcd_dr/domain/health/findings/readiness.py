@@ -899,6 +899,7 @@ ORDERED_RULES: tuple[Rule, ...] = (
     store.future_timestamp,
     no_schedule,
     store.stale_snapshot,
+    intent.absent_operator,
     store.external_backups,
     store.change_log,
     failed_runs,
