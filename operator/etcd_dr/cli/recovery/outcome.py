@@ -68,7 +68,7 @@ def print_past_recovery(invocation: Invocation, session: RecoverySession, outcom
             complete_hints(past_recovery_page(outcome, current, now=now), invocation.hints.complete),
             undo_block(undo),
             availability_page(outcome.report.availability),
-            local_copies_page(copies),
+            local_copies_page(copies, paste=invocation.hints),
         ],
     )
     return 0 if current is None or current.is_healthy else NoUsableMember.exit_status
@@ -112,7 +112,7 @@ def print_outcome(
     copies = find_local_copies(recoveries)
     invocation.print_result(
         _outcome_document(outcome, copies, undo, after_abort.etcd if after_abort else None),
-        local_copies_page(copies if nodes else (), verbose=verbose),
+        local_copies_page(copies if nodes else (), paste=invocation.hints, verbose=verbose),
     )
 
 

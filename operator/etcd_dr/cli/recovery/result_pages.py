@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Sequence
 from datetime import datetime
 
@@ -75,7 +74,7 @@ def outcome_page(
         rows += _detail_rows(report)
     yield key_value_table([*rows, ("report", (report_path, "whole"))])
     yield warning_blocks(map(paste.complete, outcome.warnings), style="doubtful")
-    yield local_copies_page(copies, verbose=verbose)
+    yield local_copies_page(copies, paste=paste, verbose=verbose)
     if is_finished:
         first_tasks = get_platform(outcome.plan.platform).reporting.urgent_tasks(report.kubernetes)
         if first_tasks:
@@ -248,25 +247,24 @@ def past_recovery_page(outcome: RecoveryOutcome, current: CurrentClusterState | 
     yield warning_blocks(outcome.warnings, style="doubtful")
 
 
-def local_copies_page(copies: Sequence[LocalCopy], *, verbose: bool = False) -> Page:
+def local_copies_page(
+    copies: Sequence[LocalCopy], *, paste: HintCompleter = NO_EXTRA_FLAGS, verbose: bool = False
+) -> Page:
     """Report the copies of etcd's data that remain on this machine at the end of a recovery."""
-    if encrypted := [copy for copy in copies if copy.is_encrypted]:
-        yield hint_block(_describe_copies("Encrypted copies of etcd's data ({})", encrypted), label="")
-    if unencrypted := [copy for copy in copies if not copy.is_encrypted]:
-        text = _describe_copies("Unencrypted copies of etcd's data ({}), including any Secrets,", unencrypted)
-        yield hint_block(text, label="", style="doubtful")
+    if not copies:
+        return
+    total_bytes = sum(copy.size_bytes for copy in copies)
+    unencrypted_bytes = sum(copy.size_bytes for copy in copies if not copy.is_encrypted)
+    subject = f"Encrypted copies of etcd's data ({format_size(total_bytes)})"
+    if unencrypted_bytes:
+        subject = f"Unencrypted copies of etcd's data ({format_size(unencrypted_bytes)}), including any Secrets,"
+    text = hint(
+        f"{subject} remain on this machine. When you no longer need the old data, delete it here and on the nodes:",
+        ShellCommand("etcd-dr recover clean"),
+    )
+    yield hint_block(paste.complete(text), label="", style="doubtful" if unencrypted_bytes else "")
     if verbose:
         yield from ((f"{format_size(copy.size_bytes):>8}  {copy.path}", "whole") for copy in copies)
-
-
-def _describe_copies(subject: str, copies: Sequence[LocalCopy]) -> str:
-    total = format_size(sum(copy.size_bytes for copy in copies))
-    directories = dict.fromkeys(copy.directory for copy in copies)
-    return hint(
-        f"{subject.format(total)} remain on this machine. They may be the only copies of the old data. When you no "
-        "longer need that data, delete them:",
-        *(ShellCommand(f"rm -r -- {shlex.quote(str(directory))}") for directory in directories),
-    )
 
 
 def current_status_lines(cluster: str, current: CurrentClusterState | None) -> Page:
