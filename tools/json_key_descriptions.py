@@ -395,7 +395,8 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
             "`given_up` describes the discarded later writes with "
             "`since`, `until`, `revisions`, `summed_up` (Events and Leases), `notes`, `more_kinds` and `kinds`. "
             "Each entry of `kinds` has `kind`, `namespace`, `gone_again`, `as_before` and `comes_back`. "
-            "A restore's plan can also have `workloads` and `clients`, as in `restore --dry-run`"
+            "A restore's plan can also have `workloads` and `clients`, as in `restore --dry-run`. Another plan has "
+            "`checks_current_workloads` if the workloads are checked after it"
         ),
         "statements": (
             "the member states that you declared. If you trusted unsigned snapshots, the plan also lists their IDs "
@@ -449,8 +450,8 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "report": "the report that is stored with the journal; if it has `ended_at`, it describes a past state",
         "report.workloads": "as in `restore --dry-run`; null after an abort",
         "report.availability": (
-            "the [state of the workloads](../concepts/workloads.md#check-the-workloads) after a restore; null if the "
-            "restore point had no available workloads"
+            "the [state of the workloads](../concepts/workloads.md#check-the-workloads) after the recovery; null if "
+            "Kubernetes was not interrupted, or if a restore point had no available workloads"
         ),
         "report.availability.problem": "why the workloads were not checked; empty if they were",
         "report.availability.evicted_pods": "the number of pods that the check evicted from lost Nodes",
@@ -483,7 +484,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "now": _CURRENT_STATE,
         "recoveries.availability": (
             "the current state of the workloads, like `report.availability` of `restore`; null unless you specify the ID "
-            "of a finished restore"
+            "of a finished recovery that checks them"
         ),
         "recoveries": "all recoveries of the cluster; if you specify an ID, the output is that single recovery",
         "recoveries.undo": "like `undo` of `restore`",

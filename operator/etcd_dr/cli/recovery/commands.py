@@ -632,7 +632,7 @@ def status(invocation: Invocation, *, recovery_id: str | None, state_dir: Path |
     """Show the progress of recoveries.
 
     Shows who holds the recovery lock and what you can do next. With a recovery ID, shows every step of that recovery.
-    If it is a finished restore, also checks whether the workloads of the restore point are available now. If there is no
+    If it has finished, and Kubernetes was interrupted, also checks whether the workloads are available now. If there is no
     unfinished recovery, shows when the last recovery ended and the current state of the cluster.
 
     Exit status: 69 if the cluster is down and there is no unfinished recovery. In that case, run `etcd-dr restore`.

@@ -135,7 +135,7 @@ class RecoveryReport(RecoveryRecord):
     - `safety_snapshot` describes the snapshot of the discarded data, and is empty if none was taken.
     - `still_out` lists the members that a finished recovery did not restore.
     - `workloads` is None unless Kubernetes data was restored from a backup.
-    - `availability` is the state of the workloads after such a restore, if it had any that were available.
+    - `availability` is the state of the workloads after a recovery that has ended an interruption of Kubernetes.
     - `pod_release` is None unless the run has tried to release the pods of machines that were declared lost.
     - `clients` is None unless a restore has affected keys outside Kubernetes.
     - `afterwards` has the manual steps that this cluster needs, and `advice` has those that it may need.

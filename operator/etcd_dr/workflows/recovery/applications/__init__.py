@@ -1,1 +1,1 @@
-"""Observes the workloads through the Kubernetes API after a restore."""
+"""Observes the workloads through the Kubernetes API after a recovery."""

@@ -76,7 +76,7 @@ class RecoveryLimits:
     stall_deadline: float = 60.0
     """How long a transfer to or from a node may make no progress."""
     workloads_deadline: float = 120.0
-    """How long to wait for the workloads after a restore."""
+    """How long to wait for the workloads after a recovery."""
     poll_interval_seconds: float = 0.25
     parallel_steps: int = 8
     snapshot: SnapshotLimits = field(default_factory=SnapshotLimits)
