@@ -1116,15 +1116,41 @@ def test_older_image_on_a_volume_of_a_newer_one_needs_consent(restore, restored,
     assert f"{newer} to {restored}" in summary_lines(restore.impact)[1]
 
 
-def test_image_that_an_earlier_restore_has_brought_back_is_not_newer(restore):
+@pytest.mark.parametrize(
+    ("restored", "running", "code"),
+    [
+        ("db:b", "db:a", "image.reverted"),
+        ("db:17", "db:16", "image.reverted"),
+        ("db:16.4", "db:16", "image.reverted"),
+        ("db:16", "db:17", "workload.downgraded"),
+    ],
+)
+def test_image_that_an_earlier_restore_has_brought_back_is_newer_only_if_its_tag_is(restore, restored, running, code):
     def state(image, generation, **fields):
         owner = workload("StatefulSet", image, volumes=[CLAIM_VOLUME])
         owner["metadata"]["generation"] = generation
         return [*WORKERS, owner, writer("db-0", uid=image, spec={"containers": [mounting(image)]}, **fields)]
 
-    effects = restore(state("db:b", 2), state("db:a", 1, creationTimestamp="2026-08-20T04:31:00Z"), diverged_before=NOW)
+    live = state(running, 1, creationTimestamp="2026-08-20T04:31:00Z")
 
-    assert effects == ["pod.overlaps db-0 prevented"]
+    assert restore(state(restored, 2), live, diverged_before=NOW) == ["pod.overlaps db-0 prevented", f"{code} db"]
+
+
+def test_plan_names_what_an_earlier_restore_has_brought_back(restore):
+    restored, running = workload("Deployment", replicas=0), workload("Deployment", replicas=2)
+    restored["metadata"]["generation"] = 2
+
+    effects = restore([restored], [running, make("Secret", "rescued"), volume("Retain")], diverged_before=NOW)
+
+    assert effects == ["workload.scaled_down db", "volume.forgotten disk", "secret.forgotten rescued"]
+    assert restore.writes == {}
+
+
+def test_volume_that_an_earlier_restore_has_only_reserved_keeps_its_policy(restore):
+    reserved = volume()
+    del reserved["spec"]["claimRef"]["uid"]
+
+    assert restore([volume(), claim()], [reserved], diverged_before=NOW) == []
 
 
 @pytest.mark.parametrize(("has_replica_set", "code"), [(False, "image.reverted"), (True, "workload.downgraded")])

@@ -571,3 +571,24 @@ def test_keys_restore_says_what_has_happened_to_each_lease(site):
     assert "Expired or deleted: /service/orders/members/pg1." in output
     assert f"Changed hands: {LEADER}. The restored keys may describe a former holder." in output
     assert (site.value(LEADER), site.value("/service/orders/members/pg1")) == ("pg2", None)
+
+
+def test_undo_leaves_the_locks_with_their_current_holders(site):
+    site.hold(LEADER, "pg1")
+    site.snapshot = site.save()
+    hand_over(site, "pg2")
+    site.hold("/services/web/kept", "192.0.2.1")
+    expired = site.hold("/services/web/expired", "192.0.2.2")
+    site.etcdctl("put", "/service/orders/sync", "pg1")
+    site.roll_back()
+    site.etcdctl("lease", "revoke", expired)
+    hand_over(site, "pg3")
+    current = [site.get(key) for key in (LEADER, "/services/web/kept")]
+
+    result = site.cli("recover", "undo", "--allow-data-loss", "--yes")
+
+    assert result.status == 0, result.err
+    assert "--before-deletion" not in result.err
+    assert [site.get(key) for key in (LEADER, "/services/web/kept")] == current
+    assert site.get("/services/web/expired") is None
+    assert site.value("/service/orders/sync") == "pg1"

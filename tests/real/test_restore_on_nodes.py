@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -12,6 +13,7 @@ import pytest
 from builders.restore_output import assert_concise
 from etcd_dr.adapters.kubernetes.control_plane import open_api_server
 from etcd_dr.ports.kubernetes import ApiAccess
+from real.kubeadm.cluster import CONTROL_PLANE_TOLERATIONS, PAUSE_IMAGE
 from real.kubeadm.disasters import ALL_CERTIFICATES, expire_files
 from real.kubeadm.machines import wait_for
 from real.kubeadm.sites import CREDENTIALS, KubeadmSite, Site, SystemdSite
@@ -82,6 +84,36 @@ def test_kubeadm_cluster_is_restored_with_one_command(
     assert site.cluster.get_json("configmap", "kept")["data"] == {"word": "before"}
     site.cluster.wait_until_pods_run()
     assert run_restricted_test_pod(site) == "Succeeded"
+
+
+@pytest.mark.suite("restore")
+def test_rollback_is_undone_with_the_printed_command(make_site: Callable[..., KubeadmSite]) -> None:
+    site = make_site(KubeadmSite, 1)
+    cluster = site.cluster
+    cluster.kubectl("create", "deployment", "web", f"--image={PAUSE_IMAGE}", "--replicas=1")
+    tolerations = {"spec": {"template": {"spec": {"tolerations": CONTROL_PLANE_TOLERATIONS}}}}
+    cluster.kubectl("patch", "deployment", "web", "--patch", json.dumps(tolerations))
+    cluster.kubectl("rollout", "status", "deployment/web", "--timeout=300s")
+    root = site.install_and_save_snapshot()
+    cluster.kubectl("scale", "deployment", "web", "--replicas=3")
+    cluster.kubectl("create", "configmap", "newer", "--from-literal=word=after")
+    cluster.kubectl("rollout", "status", "deployment/web", "--timeout=300s")
+    rollback = root.run_in_terminal(f"{RESTORE.rstrip()} latest --allow-data-loss")
+    assert rollback.status == 0, rollback.output
+    assert cluster.get_json("deployment", "web")["spec"]["replicas"] == 1
+    assert "newer" not in cluster.kubectl("get", "configmaps")
+    [command] = re.findall(r"etcd-dr recover undo (?:.*\\\s+)*.*--allow-data-loss", rollback.output)
+
+    undone = root.run_in_terminal(f"{CREDENTIALS}\n{command.replace(chr(13), '')}")
+
+    assert undone.status == 0, undone.output
+    screen = " ".join(undone.output.split())
+    assert "deployments/web in default (1 replica to 3)" in screen
+    assert "--before-deletion" not in screen
+    assert "(measured after etcd was stopped)" in screen
+    assert cluster.get_json("configmap", "newer")["data"] == {"word": "after"}
+    assert cluster.get_json("deployment", "web")["spec"]["replicas"] == 3
+    cluster.kubectl("rollout", "status", "deployment/web", "--timeout=300s")
 
 
 @pytest.mark.suite("restore")

@@ -35,6 +35,7 @@ from etcd_dr.domain.recovery.checks.platform import needs_by_node
 from etcd_dr.domain.recovery.checks.version_plan import with_version_choice
 from etcd_dr.domain.recovery.execution.journal import RecoveryState
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.planned_undo import PlannedUndo
 from etcd_dr.domain.retention.policy import RetentionPolicy, decide_retention
 from etcd_dr.domain.snapshots.selection import AtTime, parse_selector
 from etcd_dr.domain.snapshots.version_changes import with_manifest_versions
@@ -131,6 +132,40 @@ def upgraded(recovery: RecoveryHarness) -> RecoveryHarness:
     save(recovery, cluster_objects(all_at(OLD)))
     install(recovery, HALFWAY)
     return recovery
+
+
+class TestUndo:
+    """The undone recovery has returned the control plane to the old version."""
+
+    @pytest.fixture
+    def flags(self, recovery: RecoveryHarness) -> dict:
+        undo = PlannedUndo(recovery_id="r1", discarded_at=recovery.clock.now(), has_changed_version=True)
+        return {"undo": undo, "match_snapshot_version": True}
+
+    def test_installs_the_newer_version_again(self, recovery: RecoveryHarness, flags: dict) -> None:
+        save(recovery, cluster_objects(all_at(NEW)))
+        install(recovery, all_at(OLD))
+
+        plan = plan_restore(recovery, **flags)
+
+        assert {step.node: step.version for step in plan.steps if isinstance(step, SwitchManifests)} == all_at(NEW)
+        assert failed_checks(plan) == []
+
+    def test_restores_only_the_data_if_the_upgrade_was_repeated(self, recovery: RecoveryHarness, flags: dict) -> None:
+        save(recovery, cluster_objects(all_at(NEW)))
+        install(recovery, all_at(NEW))
+
+        assert not [step for step in plan_restore(recovery, **flags).steps if isinstance(step, SwitchManifests)]
+
+    def test_stops_if_the_version_cannot_be_installed(self, recovery: RecoveryHarness, flags: dict) -> None:
+        save(recovery, cluster_objects(HALFWAY))
+        install(recovery, all_at(OLD))
+
+        with pytest.raises(NothingPossible) as raised:
+            plan_restore(recovery, **flags)
+
+        assert "middle of an upgrade" in raised.value.next_step
+        assert "--match-snapshot-version" not in raised.value.next_step
 
 
 class TestSnapshots:

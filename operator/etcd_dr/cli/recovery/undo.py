@@ -21,8 +21,8 @@ from etcd_dr.domain.recovery.undo import DiscardedData, format_undo_command
 from etcd_dr.domain.snapshots.control_plane_files import parse_name
 from etcd_dr.domain.snapshots.selection import AtRevision, ById, Selector
 from etcd_dr.domain.text import escape_unprintable
-from etcd_dr.errors import NothingPossible, RecoveryNotVouched
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.errors import Cancelled, NothingPossible, PlanStale, RecoveryNotVouched
+from etcd_dr.hints import ShellCommand, hint, hint_parts
 from etcd_dr.wiring.recovery import journal_sources, recoveries_dir
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
 from etcd_dr.workflows.recovery.planning.choice import parse_plan_choice
@@ -86,12 +86,33 @@ def undo(invocation: Invocation, *, recovery_id: str | None, **values: Any) -> i
                 f"the journal of recovery {recovery.id} is not available here. If that recovery replaced control-plane "
                 "files, run the undo on the machine that has the journal."
             )
-        if sources.imported is not None:
-            session = importer.add_to_session(sources.imported)
-            _report_import(invocation, sources)
         command = f"etcd-dr recover undo {shlex.quote(recovery.id)}{options.format_args()}"
         request = RestoreRequest(choice=choice, command=command, yes=options.yes, is_dry_run=options.dry_run)
-        return run_restore(invocation, session, request, verbose=options.verbose)
+        with_source = _with_old_data(invocation, sources, importer) or session
+        try:
+            return run_restore(invocation, with_source, request, verbose=options.verbose)
+        except (Cancelled, PlanStale) as error:
+            error.next_step = _repeat_undo_instead_of_restore(error.next_step, command)
+            raise
+
+
+def _with_old_data(invocation: Invocation, sources: UndoSources, importer: TemporaryOldData) -> RecoverySession | None:
+    """Return a session that also has the imported old data, or None if the source is in the store."""
+    if sources.imported is None:
+        return None
+    invocation.note(
+        escape_unprintable(
+            f"{sources.origin} has the newest discarded data (revision {sources.revision}). It is called snapshot "
+            f"{sources.imported.snapshot.id} below"
+        )
+    )
+    return importer.add_to_session(sources.imported)
+
+
+def _repeat_undo_instead_of_restore(next_step: str, command: str) -> str:
+    """The executor suggests a plain restore for a new plan, which would select other data."""
+    plain_restore = ShellCommand("etcd-dr restore")
+    return hint(*(ShellCommand(command) if part == plain_restore else part for part in hint_parts(next_step)))
 
 
 def _require_trusted_journal(session: RecoverySession, recovery_id: str, trust_unsigned: Sequence[str]) -> None:
@@ -175,13 +196,3 @@ def _unavailable_error(discarded: DiscardedData, sources: UndoSources) -> Nothin
             ShellCommand("etcd-dr snapshot list"),
         ),
     )
-
-
-def _report_import(invocation: Invocation, sources: UndoSources) -> None:
-    if (imported := sources.imported) is not None:
-        invocation.note(
-            escape_unprintable(
-                f"{sources.origin} has the newest discarded data (revision {sources.revision}). It is called snapshot "
-                f"{imported.snapshot.id} below"
-            )
-        )

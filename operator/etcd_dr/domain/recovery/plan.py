@@ -37,6 +37,7 @@ from etcd_dr.domain.recovery.assessment import (
 )
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.losses import RecoveryRecord
+from etcd_dr.domain.recovery.planned_undo import PlannedUndo
 from etcd_dr.domain.recovery.steps import ProtectWorkloads
 from etcd_dr.domain.recovery.stored_steps import Step
 from etcd_dr.domain.sealed import HIDDEN, SealableRecord
@@ -242,6 +243,9 @@ class Plan(RecoveryRecord, SealableRecord):
         exclude_if=lambda value: value is None,
         description="the consequences of a restore for the keys outside Kubernetes, if it affects any",
     )
+    undo: PlannedUndo | None = Field(
+        default=None, exclude_if=lambda value: value is None, description="set if the plan undoes an earlier recovery"
+    )
 
     @property
     def method(self) -> RecoveryMethod:
@@ -308,6 +312,7 @@ class Plan(RecoveryRecord, SealableRecord):
             sealed=None,
             chosen=self.chosen.model_copy(update={"given_up": None, "reasons": (), "loss": loss}),
             refused=(),
+            undo=self.undo.replace(obstacles=()) if self.undo is not None else None,
             surroundings=tuple(difference.without_names() for difference in self.surroundings),
             workloads=self.workloads.without_names() if self.workloads is not None else None,
             clients=self.clients.without_names() if self.clients is not None else None,

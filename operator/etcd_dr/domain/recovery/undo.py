@@ -195,7 +195,7 @@ def _loss_since(time: datetime, revisions: int, *, now: datetime) -> Loss:
 
 def find_undo_risks(position: RecoveryPosition) -> Iterator[Risk]:
     """Yield the reasons why an undo that has not started may not return to the state that the user expects."""
-    undo = getattr(position.plan, "undo", None)
+    undo = position.plan.undo
     if undo is None or position.progress.started_at is not None:
         return
     if undo.later_recoveries:

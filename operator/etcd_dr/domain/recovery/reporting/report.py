@@ -63,6 +63,7 @@ from etcd_dr.domain.recovery.steps import (
     VerifyClusterStep,
     VerifyJoinedMembers,
 )
+from etcd_dr.domain.recovery.undo import undo_command, undo_hint
 from etcd_dr.domain.signatures import sign_elsewhere_hint
 from etcd_dr.domain.stale_state import delete_nodes_hint
 from etcd_dr.domain.text import escape_unprintable, format_count, format_timestamp
@@ -278,7 +279,7 @@ def compose_report(
         pod_release=pod_release,
         clients=clients,
         afterwards=tuple(follow_up),
-        advice=() if is_aborted else tuple(advice),
+        advice=() if is_aborted else (*filter(None, [undo_hint(undo_command(plan, progress))]), *advice),
         timeline=tuple(
             TimelineEntry(at=e.at, kind=e.kind.value, step=e.step, detail=e.detail, seconds=e.seconds) for e in entries
         ),
@@ -332,6 +333,8 @@ def _count_discarded_revisions(plan: Plan, source_revision: object, final_revisi
         return None
     if plan.facts.standing != QuorumStatus.HELD:
         return planned
+    if plan.undo is not None and plan.undo.start_revision is not None:
+        source_revision = plan.undo.start_revision  # The replaced cluster does not continue from the restored data.
     # The cluster kept accepting writes after the plan was created, until it was stopped.
     serving = {member.node for member in plan.facts.members if member.verdict == MemberVerdict.ANSWERS}
     if not serving or not serving <= final_revisions.keys():

@@ -76,7 +76,7 @@ def find_shared_revision(
     state: NewerState, step: ProtectWorkloads, execution: RecoveryExecution, *, revision: int
 ) -> int | None:
     """Return the revision from which the state continues, if a restore is known to have returned it to before `revision`."""
-    undo = getattr(execution.plan, "undo", None)
+    undo = execution.plan.undo
     if undo is not None and not undo.later_recoveries:
         return min(undo.restored_revision or 0, revision)
     if not step.follows_recovery and state.revision < revision + MIN_BUMP // 2:
