@@ -69,6 +69,7 @@ nav:
           - how-to/find-old-data.md
           - how-to/change-a-node-address.md
           - how-to/replace-a-member.md
+          - how-to/add-a-member.md
           - how-to/restore-to-a-point-in-time.md
           - how-to/restore-objects.md
           - how-to/restore-keys.md

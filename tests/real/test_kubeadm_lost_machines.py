@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,14 +12,19 @@ import yaml
 
 from etcd_dr.hints import hint_commands
 from fakes.polling import eventually
+from real.kubeadm.cluster import CONTROL_PLANE_TOLERATIONS
 from real.kubeadm.machines import Machine, wait_for
-from real.kubeadm.sites import CREDENTIALS, KubeadmSite
+from real.kubeadm.reprovisioning import FLAGS, last_report
+from real.kubeadm.sites import CREDENTIALS, RELEASE, KubeadmSite
 from real.kubeadm.user import User
 from real.status_advice import advice_by_code
+from tools.node_disk import ADDONS_IMAGE
 
 pytestmark = [pytest.mark.suite("reprovision-faults"), pytest.mark.timeout(1800)]
 
 _PKI = "/etc/kubernetes/pki/etcd"
+_APPLICATIONS = "app in (web,db)"
+_OPERATOR = "app.kubernetes.io/component=operator"
 
 
 def configure(user: User, nodes: dict[str, Machine]) -> None:
@@ -107,6 +113,89 @@ def test_rebuilds_from_the_survivor_after_two_of_three_machines_are_destroyed(
     cluster.kubectl("delete", "node", "cp2", "cp3")
     cluster.join("cp2")
     assert cluster.get_json("configmap", "survived", node="cp2")["data"] == {"word": "last"}
+
+
+def create_application(site: KubeadmSite, kind: str, name: str, replicas: int) -> None:
+    pod = {
+        "containers": [{"name": "app", "image": ADDONS_IMAGE, "args": ["serve"]}],
+        "tolerations": CONTROL_PLANE_TOLERATIONS,
+    }
+    spec = {
+        "replicas": replicas,
+        "selector": {"matchLabels": {"app": name}},
+        "template": {"metadata": {"labels": {"app": name}}, "spec": pod},
+        **({"serviceName": name} if kind == "StatefulSet" else {}),
+    }
+    workload = {"apiVersion": "apps/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}
+    site.cluster.kubectl("create", "--validate=false", "-f", "-", stdin=json.dumps(workload))
+    site.cluster.kubectl("rollout", "status", f"{kind.lower()}/{name}", "--timeout=240s", seconds=270)
+
+
+def list_pods(site: KubeadmSite, selector: str) -> list[dict[str, Any]]:
+    return site.cluster.get_json("pods", "--all-namespaces", f"--selector={selector}")["items"]
+
+
+def list_scheduled_snapshots(user: User) -> set[str]:
+    listing = json.loads(user.succeed(f"{CREDENTIALS}\netcd-dr snapshot list {FLAGS} -o json").stdout)
+    return {snapshot["id"] for snapshot in listing["snapshots"] if snapshot["reason"] == "scheduled"}
+
+
+def test_one_command_brings_back_the_applications_and_the_backups_of_two_lost_machines(
+    make_site: Callable[..., KubeadmSite], stock_program: Callable[[str], Path]
+) -> None:
+    """The steps form one test, because each depends on the state that the previous step has left."""
+    site = make_site(KubeadmSite, 3)
+    cluster = site.cluster
+    survivor, *lost = site.machines
+    cluster.kubectl("label", "nodes", "cp2", "cp3", "example.com/rack=7")
+    cluster.kubectl("cordon", "cp1")
+    site.install_by_the_readme(stock_program("helm"), cron="* * * * *")
+    create_application(site, "Deployment", "web", 2)
+    create_application(site, "StatefulSet", "db", 1)
+    cluster.kubectl("uncordon", "cp1")
+    assert {pod["spec"]["nodeName"] for pod in list_pods(site, _APPLICATIONS) + list_pods(site, _OPERATOR)} <= {
+        "cp2",
+        "cp3",
+    }
+    root = site.user(survivor, "root")
+    root.allow_ssh_to(lost, site.network)
+    cluster.destroy("cp2", "cp3")
+
+    result = root.run_in_terminal(f"{CREDENTIALS}\netcd-dr restore {FLAGS}")
+
+    print(result.output)  # The report of a failed test includes the output.
+    assert result.status == 0
+    assert result.prompts[-1] == "plan"
+    assert "cp2, cp3 are powered off" in result.output
+    pods = list_pods(site, _APPLICATIONS)
+    assert [pod["spec"]["nodeName"] for pod in pods] == ["cp1"] * 3
+    for pod in pods:
+        request = f"exec 3<>/dev/tcp/{pod['status']['podIP']}/8080; printf 'GET / HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3"
+        assert "hello" in root.succeed(request).stdout
+    report = last_report(root)
+    assert report["kubernetes"]["operator"] == "ready"
+    assert report["availability"]["available"] == report["availability"]["expected"]
+    assert 1 <= len(report["afterwards"]) <= 3
+    screen = " ".join(result.output.replace("\\\n", "").split())
+    assert all(hint_commands(task)[0] in screen for task in report["afterwards"])
+    earlier = list_scheduled_snapshots(root)
+    wait_for("a scheduled snapshot", lambda: bool(list_scheduled_snapshots(root) - earlier), seconds=300, every=10)
+
+    # Both kinds of replacement inherit the label, and can run pods.
+    replacements = [cluster.machine(name) for name in ("cp2", "cp3")]
+    cluster.distribute_image(["cp2", "cp3"], site.network.directory / f"{RELEASE.name}-image-amd64.tar")
+    root.allow_ssh_to(replacements, site.network)
+    cluster.join("cp3")
+    cluster.point_api_name(replacements[0], at=replacements[0])
+    growth = root.run_in_terminal(f"{CREDENTIALS}\netcd-dr restore {FLAGS} --new-node cp2={replacements[0].address}")
+    print(growth.output)
+    assert growth.status == 0
+    assert "prod has grown" in growth.output
+    assert "recovery time" not in growth.output
+    assert "startupProbe" not in growth.output
+    labeled = cluster.get_json("nodes", "--selector=example.com/rack=7")["items"]
+    assert [node["metadata"]["name"] for node in labeled] == ["cp2", "cp3"]
+    cluster.wait_until_pods_run()
 
 
 def test_restores_to_a_new_machine_that_is_configured_with_the_old_node_name(

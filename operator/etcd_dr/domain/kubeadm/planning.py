@@ -83,8 +83,8 @@ class KubeadmPlanning(PlanningRules):
 
 class StaticPodPlanning(KubeadmPlanning):
     machine_setup_hint = (
-        "A new machine needs a container runtime, the kubelet and kubeadm. It inherits the labels and taints of the lost "
-        "machine's Node, so keep that Node."
+        "A new machine needs a container runtime, the kubelet and kubeadm. Keep the lost machine's Node, because a "
+        "machine with the same name inherits its labels and taints."
     )
 
     def stores_kubernetes(self, assessment: Assessment) -> bool:

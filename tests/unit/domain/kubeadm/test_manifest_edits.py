@@ -8,7 +8,13 @@ import pytest
 import yaml
 
 from builders.kubeadm_files import static_pod
-from etcd_dr.domain.kubeadm.manifest_edits import ManifestEdits, api_server_address, find_edits, with_encryption_config
+from etcd_dr.domain.kubeadm.manifest_edits import (
+    ManifestEdits,
+    api_server_address,
+    drop_timeout_edits,
+    find_edits,
+    with_encryption_config,
+)
 
 OLD = "10.0.0.1"
 NEW = "10.0.0.7"
@@ -24,6 +30,7 @@ def generated(program: str, address: str) -> dict[str, Any]:
         "image": f"{program}:v1",
         "command": [program, *flags[program]],
         "livenessProbe": {"httpGet": {"host": address}},
+        "startupProbe": {"httpGet": {"host": address}, "failureThreshold": 24, "periodSeconds": 10},
         "volumeMounts": [{"name": "certs", "mountPath": "/etc/kubernetes/pki"}],
     }
     volumes = [{"name": "certs", "hostPath": {"path": "/etc/kubernetes/pki"}}]
@@ -54,6 +61,26 @@ def compare(old: dict[str, Any]) -> tuple[ManifestEdits, dict[str, Any]]:
 @pytest.mark.parametrize("program", ["kube-apiserver", "etcd"])
 def test_a_manifest_without_edits_needs_no_patch(program: str) -> None:
     assert compare(generated(program, OLD))[0] == ManifestEdits()
+
+
+@pytest.mark.parametrize(
+    ("etcd_probe", "api_server_probe", "reported"),
+    [
+        ({"failureThreshold": 72}, {"failureThreshold": 72}, [[], []]),
+        ({"failureThreshold": 72}, {}, [["startupProbe"], []]),
+        ({"failureThreshold": 72, "periodSeconds": 30}, {"failureThreshold": 72}, [["startupProbe"], ["startupProbe"]]),
+    ],
+)
+def test_startup_probes_from_kubeadms_timeout_are_kept_but_not_reported(etcd_probe, api_server_probe, reported) -> None:
+    old = [generated("etcd", OLD), generated("kube-apiserver", OLD)]
+    container_of(old[0])["startupProbe"] |= etcd_probe
+    container_of(old[1])["startupProbe"] |= api_server_probe
+    edits, patched = zip(*map(compare, old), strict=True)
+
+    drop_timeout_edits(edits)
+
+    assert [edit.carried for edit in edits] == reported
+    assert container_of(patched[0])["startupProbe"]["failureThreshold"] == 72
 
 
 def test_carries_over_encryption_at_rest() -> None:
