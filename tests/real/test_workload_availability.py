@@ -16,7 +16,7 @@ from etcd_dr.adapters.kubernetes.workloads import KubeWorkloadApi
 from etcd_dr.domain.operator.recovery_requests import summarize_report
 from etcd_dr.domain.recovery.reporting.report import RecoveryReport
 from etcd_dr.domain.workloads.expected import ExpectedWorkload
-from etcd_dr.domain.workloads.uptime import MIN_UPTIME_SECONDS
+from etcd_dr.domain.workloads.uptime import MAX_UPTIME_WAIT_SECONDS, MIN_UPTIME_SECONDS
 from etcd_dr.wiring.platform import PlatformWiring
 from etcd_dr.workflows.recovery.applications import observer as observer_module
 from etcd_dr.workflows.recovery.applications.observer import WorkloadObserver
@@ -190,7 +190,7 @@ def test_container_counts_after_it_has_stayed_up_whatever_the_time_on_its_node(c
         return {status.name: status for status in observer.observe(None) if status.namespace == cluster.namespace}
 
     first = observe()
-    cluster.context.clock.advance(MIN_UPTIME_SECONDS)
+    cluster.context.clock.advance(MAX_UPTIME_WAIT_SECONDS)
     cluster.set_pod("crashing-w1", started_at=node_time + timedelta(seconds=25), restarts=1)
     second = observe()
 

@@ -12,7 +12,7 @@ from builders.planning import PlanningHarness
 from builders.recovery import RecoveryHarness
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.workloads.availability import WorkloadAvailability
-from etcd_dr.domain.workloads.uptime import MIN_UPTIME_SECONDS
+from etcd_dr.domain.workloads.uptime import MAX_UPTIME_WAIT_SECONDS, MIN_UPTIME_SECONDS
 from etcd_dr.workflows.recovery.applications import observer
 from etcd_dr.workflows.recovery.applications.check import await_workloads, check_workloads
 from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome
@@ -104,14 +104,15 @@ def test_pods_that_kept_running_count_at_once(rebuilt: Rebuilt, skew_minutes: in
 def test_new_pod_counts_after_it_has_stayed_up(rebuilt: Rebuilt, skew_minutes: int) -> None:
     rebuilt.cluster.skew = timedelta(minutes=skew_minutes)
     rebuilt.cluster.mark_recovery()
+    rebuilt.cluster.clock.advance(3)  # The pod starts between two heartbeats.
     rebuilt.cluster.add_pod("web", starts_in=0)
 
     [early] = rebuilt.status().missing
     availability = rebuilt.wait()
 
-    assert (early.state, early.reason) == ("unknown", "pod web-0 started less than 30 s ago")
+    assert (early.state, early.reason) == ("unknown", "pod web-0 has just started, and counts after 30 s")
     assert availability.summary == rebuilt.status().summary == "1 of 1 is available"
-    assert rebuilt.waited_seconds == MIN_UPTIME_SECONDS + INTERVAL_SECONDS
+    assert MIN_UPTIME_SECONDS <= rebuilt.waited_seconds <= MAX_UPTIME_WAIT_SECONDS
 
 
 @pytest.mark.parametrize("lifetime", [5, 15, 29])
@@ -129,7 +130,7 @@ def test_container_that_keeps_exiting_never_counts(rebuilt: Rebuilt, lifetime: i
     assert (missing.name, missing.state) == ("api", "unavailable")
     assert [(workload.name, workload.state) for workload in later] == [("api", "unavailable")] * 40
     assert any("after exit code 1" in workload.reason for workload in later)
-    assert rebuilt.waited_seconds <= DEADLINE_SECONDS + MIN_UPTIME_SECONDS
+    assert rebuilt.waited_seconds <= DEADLINE_SECONDS + MAX_UPTIME_WAIT_SECONDS + INTERVAL_SECONDS
 
 
 def test_pod_that_starts_just_before_the_deadline_gets_its_time(rebuilt: Rebuilt) -> None:

@@ -56,7 +56,7 @@ class NodeReports:
         reporting: All other Nodes.
         synced: The reporting Nodes whose kubelets have had time to correct the status of their pods.
         times: The time of each Node's last known report, by its own clock.
-        released: The lost Nodes whose pods the recovery has released. The report has its own advice about them.
+        lost: The Nodes of the machines that were declared lost. The report has its own advice about them.
     """
 
     revision: int
@@ -65,7 +65,7 @@ class NodeReports:
     reporting: set[str] = field(default_factory=set)
     synced: Collection[str] = ()
     times: dict[str, datetime] = field(default_factory=dict)
-    released: Collection[str] = ()
+    lost: Collection[str] = ()
 
     def add(self, node: StoredObject, *, has_renewed_lease: bool, restored_at: datetime) -> None:
         """Classify a Node. A kubelet reports through its Lease, and less often through the Node's status."""
@@ -273,7 +273,7 @@ def _explain_pod(pod: StoredObject, nodes: NodeReports) -> _Unreadiness:
         state = "is Terminating on" if pod.is_terminating else "is on"
         advice = f"Start the kubelet on {node}, or delete the Node if its machine is permanently shut down:"
         reason = f"pod {pod.name} {state} Node {node}, which is not reporting"
-        return _Unreadiness(reason, "" if node in nodes.released else hint(advice, delete_nodes_hint([node])))
+        return _Unreadiness(reason, "" if node in nodes.lost else hint(advice, delete_nodes_hint([node])))
     name = name_of(pod)
     status = pod.body.content.get("status") or {}
     if pod.is_terminating:

@@ -15,12 +15,13 @@ from pathlib import Path
 
 from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.recovery.execution.journal import EntryKind, RecoveryState
+from etcd_dr.domain.recovery.lost_machines import list_lost_machines
 from etcd_dr.domain.recovery.reporting.report import with_availability
 from etcd_dr.domain.recovery.steps import FetchSnapshot
 from etcd_dr.domain.text import format_count
 from etcd_dr.domain.workloads.availability import WorkloadAvailability
 from etcd_dr.domain.workloads.expected import RestoredCluster
-from etcd_dr.domain.workloads.uptime import MIN_UPTIME_SECONDS
+from etcd_dr.domain.workloads.uptime import MAX_UPTIME_WAIT_SECONDS
 from etcd_dr.errors import ApiUnreachable, Cancelled, EtcdDrError, KubernetesError
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.kubernetes import ApiAccess, WorkloadApi
@@ -242,7 +243,7 @@ class _Check:
             was_settled = is_settled
             seconds = max(_INTERVAL_SECONDS, self._clock.monotonic() - observed_at)  # A large cluster is already busy.
             # A pod that has started just in time must not be reported as missing only because it is new.
-            extra_seconds = MIN_UPTIME_SECONDS if self._seconds and observer.awaits_uptime else 0.0
+            extra_seconds = MAX_UPTIME_WAIT_SECONDS if self._seconds and observer.awaits_uptime else 0.0
             if not self._wait(limit_seconds=self._seconds + extra_seconds, seconds=seconds):
                 return
 
@@ -262,8 +263,14 @@ class _Check:
             synced_at=restored_at if has_kept_watches else self._api_started_at() + _KUBELET_SYNC,
             has_restarted_kubelets=bool(report.kubernetes.get("pod_ran_on")),
             earlier_revisions=[*filter(None, (before_start, revision))] if plan.checks_current_workloads else (),
-            released_nodes=[node.name for node in report.pod_release.nodes] if report.pod_release is not None else (),
+            lost_nodes=self._list_lost_nodes(),
         )
+
+    def _list_lost_nodes(self) -> set[str]:
+        outcome = self._outcome
+        names = {machine.name for machine in list_lost_machines(outcome.plan, outcome.progress.lost_nodes)}
+        release = outcome.report.pod_release
+        return names if release is None else names | {node.name for node in release.nodes}
 
     def _recovered_revision(self) -> int:
         """Return the revision after which every write shows that its author is running."""

@@ -51,7 +51,7 @@ class WorkloadObserver:
         synced_at: The time by which every running kubelet has read the recovered pods.
         has_restarted_kubelets: Whether the control-plane kubelets were restarted, so that they have read them earlier.
         earlier_revisions: The revisions that show the pods before the recovery. The first readable one is used.
-        released_nodes: The lost Nodes whose pods the recovery has released.
+        lost_nodes: The Nodes of the machines that the user has declared lost.
         is_settled: Whether waiting would not change the result of the last observation.
         awaits_uptime: Whether the last observation found a workload that becomes available if its pods stay up.
     """
@@ -63,7 +63,7 @@ class WorkloadObserver:
     synced_at: datetime
     has_restarted_kubelets: bool
     earlier_revisions: Sequence[int] = ()
-    released_nodes: Collection[str] = ()
+    lost_nodes: Collection[str] = ()
     is_settled: bool = field(default=False, init=False)
     awaits_uptime: bool = field(default=False, init=False)
     _uptimes: ContainerUptimes = field(default_factory=ContainerUptimes, init=False)
@@ -161,7 +161,7 @@ class WorkloadObserver:
 
     def _read_nodes(self, *, is_synced: bool) -> NodeReports:
         leases = self.api.list("leases", "kube-node-lease")
-        reports = NodeReports(self.revision, released=self.released_nodes)
+        reports = NodeReports(self.revision, lost=self.lost_nodes)
         renewed = set()
         for lease in leases:
             if revision_of(lease) > self.revision:
