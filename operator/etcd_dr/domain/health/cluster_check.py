@@ -8,8 +8,9 @@ from datetime import datetime
 from functools import cached_property
 from typing import Any
 
+from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
-from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
+from etcd_dr.domain.members.cluster_view import ClusterView, group_unreachable_endpoints, local_faults
 from etcd_dr.domain.members.identity import RespondingCluster
 from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, Observation, ProbeResult
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, evaluate_quorum
@@ -53,6 +54,19 @@ class ClusterCheck:
         if facts is None or facts.marker is None:
             return None
         return find_stored_cluster(clusters, facts.baseline, registered_ids=facts.marker.etcd_cluster_ids)
+
+    @cached_property
+    def last_known_members(self) -> Mapping[str, Member]:
+        """If no member can list the members, the member that each unreachable endpoint last belonged to."""
+        if self.view.listed:
+            return {}
+        earlier_lists = (ClusterView.of(observation).members for observation in reversed(self.history))
+        members: Sequence[Member] = next((earlier.members for earlier in earlier_lists if earlier is not None), ())
+        if not members and self.snapshots is not None and self.snapshots.newest is not None:
+            members = self.snapshots.newest.members
+        groups = group_unreachable_endpoints(members, self.view.unreachable, reachable_ids=())
+        # A label must be unique, so a member with several endpoints gives its name only to the first.
+        return {groups[member.id][0].endpoint: member for member in members if groups[member.id]}
 
     @cached_property
     def quorum(self) -> Quorum:

@@ -5,7 +5,7 @@ A report has the severity of its worst finding, and its exit status follows the 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
@@ -118,7 +118,10 @@ def quota_bytes(endpoint: EndpointObservation) -> int | None:
     return int(metrics.db_quota_bytes) if metrics and metrics.db_quota_bytes else None
 
 
-def member_rows(observation: Observation, view: ClusterView) -> tuple[MemberHealth, ...]:
+def member_rows(
+    observation: Observation, view: ClusterView, last_known: Mapping[str, Member] | None = None
+) -> tuple[MemberHealth, ...]:
+    """Return a row for each member and each other endpoint. See `ClusterCheck.last_known_members` for `last_known`."""
     newest = max((status for _, status in view.statuses), key=lambda status: status.revision, default=None)
     alarms = alarm_kinds(view)
     listed = {row.member.id for row in view.listed}
@@ -144,7 +147,10 @@ def member_rows(observation: Observation, view: ClusterView) -> tuple[MemberHeal
         member = Member(view.member_id(endpoint), endpoint.endpoint, (), (endpoint.endpoint,))
         add_row(_reachable_member_row(endpoint, member, None, is_listed=False), None, endpoint)
     for endpoint in view.unlisted_unreachable:
-        add_row(_unreachable_row(endpoint.endpoint, MemberRole.UNLISTED, endpoint), None, endpoint)
+        row = _unreachable_row(endpoint.endpoint, MemberRole.UNLISTED, endpoint)
+        if known := (last_known or {}).get(endpoint.endpoint):
+            row = replace(row, label=known.label, role=MemberRole.LEARNER if known.is_learner else MemberRole.VOTER)
+        add_row(row, None, endpoint)
     return tuple(rows)
 
 

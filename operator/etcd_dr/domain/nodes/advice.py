@@ -204,6 +204,9 @@ class UnconfiguredAdvice(PlatformAdvice):
     """The advice for a cluster with no configured nodes."""
 
     supports_doctor = False
+    process_and_log = (
+        "tail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log 2>/dev/null || journalctl -u etcd --no-pager -n 50"
+    )
 
 
 def new_node_command(name: str = "NAME") -> ShellCommand:

@@ -179,7 +179,8 @@ def test_restore_is_recommended_if_no_member_responds() -> None:
     outage, members = group_by_cause(health.report().findings)
 
     assert (outage.cause.code, outage.command) == ("quorum.unknown", "etcd-dr restore")
-    assert (members.cause.code, members.command) == ("endpoint.unreachable", "etcd-dr doctor")
+    assert members.cause.code == "endpoint.unreachable"
+    assert "journalctl -u etcd" in members.command
 
 
 def test_restore_is_not_recommended_if_the_members_reject_the_connection() -> None:

@@ -32,7 +32,7 @@ def test_outage_hints_never_mix_journalctl_and_crictl(platform: str, down: tuple
         ("talos", "talosctl -e 10.0.0.2 -n 10.0.0.2 logs etcd"),
         ("static-pod", "/var/log/pods/kube-system_etcd-"),
         ("systemd", "journalctl -u etcd"),
-        ("", "etcd-dr doctor"),
+        ("", "journalctl -u etcd"),
         ("local", "etcd-dr doctor"),
     ],
 )

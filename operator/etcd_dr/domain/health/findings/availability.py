@@ -22,6 +22,7 @@ from etcd_dr.domain.members.cluster_view import active_alarms, local_faults, sta
 from etcd_dr.domain.members.observation import EndpointObservation, increase
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, count_responses, may_be_electing
 from etcd_dr.domain.members.several_clusters import describe_clusters, resolve_hint
+from etcd_dr.domain.members.urls import is_loopback
 from etcd_dr.domain.platforms import get_platform
 from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint
@@ -32,6 +33,18 @@ RESTORE_HINT = hint(
     "changes nothing until you confirm:",
     ShellCommand("etcd-dr restore"),
 )
+_ASSESS_HINT = hint(
+    "If that is not possible, recover the cluster. No nodes are configured, so first list the recovery methods and the "
+    "access that they need:",
+    ShellCommand("etcd-dr recover assess"),
+    "To restore without node access, see `etcd-dr docs restore-without-etcd-dr`.",
+)
+
+
+def _recovery_hint(check: ClusterCheck) -> str:
+    """Without configured nodes, `restore` connects to the members' addresses, which must then identify machines."""
+    endpoints = [endpoint.endpoint for endpoint in check.observation.endpoints]
+    return RESTORE_HINT if check.platform or not all(map(is_loopback, endpoints)) else _ASSESS_HINT
 
 
 QUORUM_LOST = FindingCode(
@@ -51,7 +64,7 @@ def quorum_lost(check: ClusterCheck) -> Iterator[RuleMatch]:
         )
         next_step = hint(
             "Bring each unreachable member back online. That loses nothing, as long as its data directory is intact.",
-            RESTORE_HINT,
+            _recovery_hint(check),
         )
         if may_be_electing(check.view):
             next_step = hint(
@@ -82,7 +95,7 @@ def quorum_unknown(check: ClusterCheck) -> Iterator[RuleMatch]:
         next_step = hint(
             "First make sure that the members are down, and not only unreachable from this machine. Bringing them back "
             "online with their data loses nothing.",
-            RESTORE_HINT,
+            _recovery_hint(check),
         )
     yield RuleMatch(
         f"cannot determine from this machine whether the cluster has quorum: {check.quorum.reason}",

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from etcd_dr.domain.cluster import MIN_FAULT_TOLERANT_VOTERS, MemberStatus
-from etcd_dr.domain.findings import FindingCode, Severity
+from etcd_dr.domain.findings import EvidenceValue, FindingCode, Severity
 from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.faults import FAULTS, describe_fault, has_only_wal, is_disk_full
@@ -29,6 +29,9 @@ from etcd_dr.hints import ShellCommand, hint
 MEASURE_AGAIN_HINT = hint(
     "To measure the current value, monitor the cluster for a minute:", ShellCommand("etcd-dr status health --watch")
 )
+
+UNCONFIRMED = "unconfirmed"
+"""The evidence key of a latency that would be a warning if it could not be a past spike."""
 
 _MIN_WINDOW_SECONDS = 10.0  # A shorter window with few samples does not show that the latency has recovered.
 _MIN_SLOW_SAMPLES = 2
@@ -54,9 +57,18 @@ class Latency:
         """Return whether latency is still above `limit`, to rule out a past spike."""
         if not self.is_since_start:
             return True
-        within = max((count for bound, count in self.newest.buckets if bound <= limit), default=0.0)
-        slow = self.newest.count - within
+        slow = self._count_newest_above(limit)
         return slow >= _MIN_SLOW_SAMPLES and slow * 2 >= self.newest.count
+
+    def may_be_past_spike(self, limit: float, *, min_samples: float) -> bool:
+        """Return whether the samples above `limit` are neither recent nor the majority of a long history."""
+        if not self.is_since_start or self._count_newest_above(limit):
+            return False
+        return self.observed.count < min_samples or (self.observed.quantile(0.5) or 0.0) <= limit
+
+    def _count_newest_above(self, limit: float) -> float:
+        within = max((count for bound, count in self.newest.buckets if bound <= limit), default=0.0)
+        return self.newest.count - within
 
 
 def measure_latency(
@@ -295,9 +307,10 @@ def _evaluate_latency(
         return
 
     is_critical = percentile > critical and measurement.currently_exceeds(critical)
+    is_slow = percentile > warning and not measurement.may_be_past_spike(warning, min_samples=min_samples)
     if is_critical:
         severity = Severity.CRITICAL
-    elif percentile > warning:
+    elif is_slow:
         severity = Severity.WARNING
     else:
         severity = Severity.INFO
@@ -307,15 +320,18 @@ def _evaluate_latency(
         summary = f"the p99 {operation} latency was up to {p99 * 1000:.0f} ms, measured since etcd started"
         if is_critical:
             summary += ", and is still that high"
+    evidence: dict[str, EvidenceValue] = {
+        "p99_at_most_seconds": p99,
+        "samples": count,
+        "window_seconds": measurement.window_seconds,
+        "advice_seconds": advice,
+    }
+    if percentile > warning and severity is Severity.INFO:
+        evidence[UNCONFIRMED] = True
     yield RuleMatch(
         summary,
         MEASURE_AGAIN_HINT if measurement.is_since_start and not is_critical else _SLOW_DISK_HINT,
-        evidence={
-            "p99_at_most_seconds": p99,
-            "samples": count,
-            "window_seconds": measurement.window_seconds,
-            "advice_seconds": advice,
-        },
+        evidence=evidence,
         severity=severity,
     )
 

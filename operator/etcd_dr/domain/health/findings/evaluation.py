@@ -110,7 +110,9 @@ def evaluate(
 def should_recheck(findings: Iterable[Finding]) -> bool:
     codes = finding_codes(ClusterCheck)
     return any(
-        codes[finding.code].may_be_transient and finding.severity.rank > Severity.INFO.rank for finding in findings
+        codes[finding.code].may_be_transient
+        and (finding.severity.rank > Severity.INFO.rank or disk.UNCONFIRMED in finding.evidence)
+        for finding in findings
     )
 
 
@@ -122,7 +124,7 @@ def build_health_report(check: ClusterCheck, *, cluster: str) -> HealthReport:
         seconds=observation.seconds,
         cluster_id=check.view.cluster_id,
         quorum=check.quorum,
-        members=member_rows(observation, check.view),
+        members=member_rows(observation, check.view, check.last_known_members),
         findings=evaluate(check),
         certificates=certificates.all_certificates(observation, check.view),
         defragmented=check.snapshots.defragmentations if check.snapshots is not None else (),

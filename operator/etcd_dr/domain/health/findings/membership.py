@@ -44,8 +44,9 @@ def forces_new_cluster(check: ClusterCheck, endpoint: EndpointObservation, _: Me
             "from the cluster",
             hint(
                 f"Remove the flag now, while the cluster is still healthy. Edit {check.commands.settings_location}.",
-                "To find where the flag is set, run:",
-                ShellCommand("etcd-dr doctor"),
+                hint("To find where the flag is set, run:", ShellCommand("etcd-dr doctor"))
+                if check.commands.supports_doctor
+                else "",
             ),
             evidence={"voters": len(check.view.members.voters) if check.view.members else None},
         )

@@ -93,9 +93,9 @@ def unreachable(check: ClusterCheck) -> Iterator[RuleMatch]:
             )
     for endpoint in check.view.unlisted_unreachable:
         if endpoint.endpoint not in local_failures:
-            yield _describe_unreachable(
-                check, endpoint, code="endpoint.unreachable", label=endpoint.endpoint, member_id=None
-            )
+            known = check.last_known_members.get(endpoint.endpoint)
+            label = known.label if known is not None else endpoint.endpoint
+            yield _describe_unreachable(check, endpoint, code="endpoint.unreachable", label=label, member_id=None)
 
 
 def _describe_unreachable(
@@ -407,8 +407,9 @@ def peer_disconnected(check: ClusterCheck, endpoint: EndpointObservation, _: Mem
 @rule.cluster(
     FindingCode(
         "peer.slow",
-        "warning",
-        "The 99th percentile of the round-trip time between two members exceeds 150 ms.",
+        "warning, info",
+        "The 99th percentile of the round-trip time between two members exceeds 150 ms. The severity is `info` if the "
+        "slow samples may be from a past spike.",
         "Check the network between the two members.",
         may_be_transient=True,
     )
@@ -440,6 +441,7 @@ def peer_slow(check: ClusterCheck) -> Iterator[RuleMatch]:
             member=worst,
             evidence={"peer": peers, "p99_at_most_seconds": slowest.p99, "samples": slowest.samples},
             about=peers,
+            severity=Severity.INFO if all(link.may_be_past_spike for link in member_links) else Severity.WARNING,
         )
 
 
@@ -448,6 +450,7 @@ class _SlowLink(NamedTuple):
     p99: float
     samples: float
     is_since_start: bool
+    may_be_past_spike: bool
 
 
 def _find_slow_links(check: ClusterCheck, endpoint: EndpointObservation) -> Iterator[_SlowLink]:
@@ -466,7 +469,13 @@ def _find_slow_links(check: ClusterCheck, endpoint: EndpointObservation) -> Iter
         percentile = measurement.observed.quantile(0.5 if has_few_samples else 0.99)
         if p99 and percentile and count >= _PEER_MIN_SAMPLES and percentile > thresholds.peer_round_trip_seconds:
             yield _SlowLink(
-                (check.view.label_of(endpoint), check.view.label(peer)), p99, count, measurement.is_since_start
+                (check.view.label_of(endpoint), check.view.label(peer)),
+                p99,
+                count,
+                measurement.is_since_start,
+                measurement.may_be_past_spike(
+                    thresholds.peer_round_trip_seconds, min_samples=thresholds.disk_min_samples
+                ),
             )
 
 

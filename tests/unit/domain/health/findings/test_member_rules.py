@@ -238,9 +238,9 @@ class TestPeerDisconnected:
 
 
 class TestPeerSlow:
-    def test_warning_for_30_slow_round_trips(self) -> None:
+    def test_warning_for_100_slow_round_trips(self) -> None:
         health = HealthCheckBuilder()
-        health.set_peer_latency("m2", peers=["m3"], slow=30)
+        health.set_peer_latency("m2", peers=["m3"], slow=100)
 
         report = health.report()
 
@@ -256,13 +256,13 @@ class TestPeerSlow:
 
         assert_no_finding(report.findings, "peer.slow")
 
-    def test_warning_if_most_round_trips_are_slow(self) -> None:
+    def test_note_if_most_round_trips_of_a_new_cluster_were_slow(self) -> None:
         health = HealthCheckBuilder()
         health.set_peer_latency("m2", peers=["m3"], fast=5, slow=25)
 
         report = health.report()
 
-        assert_finding(report.findings, "peer.slow", Severity.WARNING, member="m2")
+        assert_finding(report.findings, "peer.slow", Severity.INFO, member="m2")
 
     def test_not_reported_for_one_slow_round_trip(self) -> None:
         health = HealthCheckBuilder()

@@ -67,14 +67,14 @@ def test_members_with_equal_revisions_have_not_diverged() -> None:
     assert report.findings == ()
 
 
-def test_slow_writes_at_startup_are_only_a_warning() -> None:
+def test_slow_writes_at_startup_are_only_a_note() -> None:
     """Two slow writes during cluster setup are the 99th percentile of the first 150 writes."""
     health = HealthCheckBuilder()
     health.set_metrics("m2", wal_fsync=latencies(fast=148, slow=2))
 
     report = health.report()
 
-    assert outlines(report.findings) == [warning("disk.slow_fsync", "m2")]
+    assert outlines(report.findings) == [info("disk.slow_fsync", "m2")]
 
 
 def test_slow_wal_and_slow_commits_are_one_finding() -> None:
@@ -176,7 +176,7 @@ def test_small_sample_is_reported_if_most_writes_are_slow() -> None:
 
     report = health.report()
 
-    assert outlines(report.findings) == [warning("disk.slow_fsync", "m2")]
+    assert outlines(report.findings) == [info("disk.slow_fsync", "m2")]
 
 
 def test_small_sample_is_ignored_if_most_writes_are_fast() -> None:
@@ -246,7 +246,7 @@ def test_slow_links_to_the_leader_are_attributed_to_the_leader() -> None:
 
     report = health.report()
 
-    assert outlines(report.findings) == [warning("quorum.even_voters"), warning("peer.slow", "m1")]
+    assert outlines(report.findings) == [warning("quorum.even_voters"), info("peer.slow", "m1")]
 
 
 def test_lag_on_all_followers_is_attributed_to_the_leader() -> None:
@@ -538,8 +538,8 @@ def test_known_bugs_are_reported_only_for_affected_versions(versions: list[str],
 
 
 def assert_slow_disk_needs_recheck(report: HealthReport) -> None:
-    """Assert that the only finding is a warning based on the latency since m2 started."""
-    assert outlines(report.findings) == [warning("disk.slow_fsync", "m2")]
+    """Assert that the only finding is a note based on the latency since m2 started."""
+    assert outlines(report.findings) == [info("disk.slow_fsync", "m2")]
     assert report.findings[0].evidence["window_seconds"] is None
     assert should_recheck(report.findings)
 
@@ -573,7 +573,8 @@ def test_histograms_from_different_processes_are_not_subtracted() -> None:
 
     report = health.report()
 
-    assert_slow_disk_needs_recheck(report)
+    assert outlines(report.findings) == [warning("disk.slow_fsync", "m2")]
+    assert report.findings[0].evidence["window_seconds"] is None
 
 
 def test_informational_finding_needs_no_recheck() -> None:
