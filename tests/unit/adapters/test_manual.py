@@ -267,7 +267,10 @@ def test_site_redirects_each_removed_page_to_the_same_place_as_the_command() -> 
 
 
 def test_keywords_belong_to_existing_pages() -> None:
-    assert installed_manual().keywords.keys() <= {page.name for page in installed_manual().pages}
+    """A section can have keywords too."""
+    manual = installed_manual()
+
+    assert [name for name in manual.keywords if manual.page(name).name != name] == []
 
 
 def navigation_paths(entry: str | list | dict) -> list[str]:
@@ -301,6 +304,7 @@ QUESTIONS_BY_PAGE = {
     "how-to/restore-a-cluster": ["all members are gone"],
     "how-to/replace-a-member": ["replace a member"],
     "how-to/schedule-backups": ["schedule backups"],
+    "how-to/take-a-snapshot": ["was last night's backup good", "did the last backup succeed?", "is my backup ok"],
     "how-to/restore-to-new-machines": ["how do I restore into a new cluster?"],
     "how-to/recover-from-a-lost-key": ["lost key", "i lost the age key"],
     "how-to/restore-objects": ["undelete deployment", "restore a deleted namespace"],
