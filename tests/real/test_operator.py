@@ -56,7 +56,7 @@ def test_takes_a_first_snapshot_reports_it_and_stops_cleanly(shared_cluster: Loc
 
         assert operator.get("/healthz") == "scheduler: running\n"
         assert operator.get("/readyz") == "prod: checked\n"
-        operator.wait_for(lambda: verdict(TOKEN) == ("yes-but", {"drill.never"}), "verdict")
+        operator.wait_for(lambda: verdict(TOKEN) == ("yes-but", {"drill.never", "nodes.not_checked"}), "verdict")
         with pytest.raises(urllib.error.HTTPError, match="401"):
             verdict("guessed-guessed-guessed")
         assert operator.stop() == 0

@@ -80,7 +80,7 @@ def test_omits_the_recovery_estimate_without_a_snapshot(operator: OperatorHarnes
 def test_counts_failed_snapshots(operator: OperatorHarness) -> None:
     operator.stop_etcd()
 
-    operator.check_schedule(times=3)
+    operator.check_schedule(times=3, then_advance_seconds=120)
 
     assert operator.metric("etcd_dr_snapshot_total", result="failure") == 3
     assert operator.metric("etcd_dr_snapshot_failures_in_a_row") == 3
@@ -88,7 +88,7 @@ def test_counts_failed_snapshots(operator: OperatorHarness) -> None:
 
 def test_successful_snapshot_resets_the_consecutive_failures(operator: OperatorHarness) -> None:
     operator.stop_etcd()
-    operator.check_schedule()
+    operator.check_schedule(then_advance_seconds=60)
 
     operator.start_etcd()
     operator.check_schedule()

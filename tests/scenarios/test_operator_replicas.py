@@ -207,9 +207,9 @@ def test_leader_steps_down_after_three_failures(
     env: FakeEnvironment, group: ReplicaGroup, leader: Replica, standby: Replica
 ) -> None:
     group.stop_etcd()
-    for _ in range(3):
+    for seconds in (60, 120, 5):
         leader.check_schedule()
-        group.run_for(seconds=5)
+        group.run_for(seconds=seconds)
 
     group.start_etcd()
     group.run_for(seconds=5)
@@ -313,12 +313,15 @@ def test_new_leader_completes_an_interrupted_commit(
     assert env.catalog.snapshots[0].is_verified
 
 
-def test_leader_completes_its_commit_after_a_lost_store_response(env: FakeEnvironment, leader: Replica) -> None:
+def test_leader_completes_its_commit_after_a_lost_store_response(
+    env: FakeEnvironment, group: ReplicaGroup, leader: Replica
+) -> None:
     """The leader does not know whether it won the slot, so it keeps the data until it has read the decision."""
     env.store.drop_response("decision.json")
     leader.check_schedule()
     assert committed_snapshots(env) == []
 
+    group.run_for(seconds=60)
     leader.check_schedule()
 
     assert committed_snapshots(env) == [TakenBy(leader.name, term=1)]
@@ -437,9 +440,9 @@ def test_single_replica_reacquires_its_lease_after_stepping_down(env: FakeEnviro
     replica = group.add("a")
     group.run_for(seconds=10)
     group.stop_etcd()
-    for _ in range(3):
+    for seconds in (60, 120, 10):
         replica.check_schedule()
-    group.run_for(seconds=10)
+        group.run_for(seconds=seconds)
     assert replica.led_clusters == []
 
     group.run_for(seconds=40)

@@ -80,13 +80,36 @@ def test_takes_one_snapshot_for_several_missed_slots(operator: OperatorHarness) 
 def test_retries_a_failed_snapshot_with_exponential_backoff(operator: OperatorHarness) -> None:
     operator.stop_etcd()
 
-    operator.check_schedule(times=3)
+    for seconds in (60, 120, 240):
+        operator.check_schedule(then_advance_seconds=seconds)
 
     assert operator.catalog.snapshots == ()
-    assert requested_check_times(operator) == [time(3, 1), time(3, 2), time(3, 4)]
+    assert requested_check_times(operator) == [time(3, 1), time(3, 3), time(3, 7)]
     assert {event.fields["error_code"] for event in operator.events.named("snapshot.failed")} == {
         "etcd.no_usable_member"
     }
+
+
+def test_several_triggers_for_one_run_count_as_one_failure(operator: OperatorHarness) -> None:
+    operator.stop_etcd()
+
+    for _ in range(3):
+        operator.controller.check_schedule()
+        operator.clock.advance(5)
+
+    assert operator.scope.state.failures == 1
+    assert len(operator.events.named("snapshot.failed")) == 1
+
+
+def test_new_slot_does_not_wait_for_the_retry_of_the_previous_slot(operator: OperatorHarness) -> None:
+    operator.clock.advance(3590)
+    operator.stop_etcd()
+    operator.controller.check_schedule()
+    operator.clock.advance(10)
+
+    operator.controller.check_schedule()
+
+    assert operator.scope.state.failures == 2
 
 
 def test_reports_an_unreachable_store_and_retries_after_a_minute(operator: OperatorHarness) -> None:
