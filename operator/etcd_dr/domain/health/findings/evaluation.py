@@ -17,6 +17,7 @@ from etcd_dr.domain.health.findings import (
     certificates,
     copies,
     disk,
+    intent,
     machines,
     member_files,
     membership,
@@ -47,6 +48,7 @@ def _collect_rules() -> Mapping[type, Sequence[Rule]]:
     registry.add(
         ClusterCheck, availability, membership, member_files, reachability, certificates, store, copies, disk, machines
     )
+    registry.add(ClusterCheck, intent)
     registry.add(
         HostsObservation,
         startup,
@@ -67,7 +69,7 @@ def _collect_rules() -> Mapping[type, Sequence[Rule]]:
 
 
 RULES = _collect_rules()
-_STORE_RULES = [rule for rule in rules_in(store, copies) if issubclass(ClusterCheck, rule.subject)]
+_STORE_RULES = [rule for rule in rules_in(store, copies, intent) if issubclass(ClusterCheck, rule.subject)]
 
 
 def finding_codes(*subjects: type) -> dict[str, FindingCode]:
