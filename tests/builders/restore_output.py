@@ -44,7 +44,7 @@ MAX_LINES = 50
 MAX_NEXT_STEP_LINES = 10
 _WAIT_NOTICE = re.compile(r"^still waiting.*\n", re.MULTILINE)
 _SAFETY_COPIES = re.compile(
-    r"^(?:Copying the old data of |(?:Une|E)ncrypted copies of |  rm -r -- ).*\n?", re.MULTILINE
+    r"^(?:Copying the old data of |(?:Une|E)ncrypted copies of |  etcd-dr recover clean).*\n?", re.MULTILINE
 )
 _MAX_SAFETY_COPY_LINES = 4
 

@@ -160,6 +160,18 @@ def test_deletes_nothing_during_a_recovery(site: Site) -> None:
         site.decide(site.id, allows_data_loss=True)
 
 
+def test_an_unfinished_recovery_that_a_later_one_has_replaced_keeps_only_its_own_data(site: Site) -> None:
+    earlier = site.plan.replace(recovery_id="20260820T020000Z-000000000002")
+    site.record(plan=earlier, is_finished=False)
+    site.node.aside[earlier.recovery_id] = FakeData(revision=900)
+    site.planning.clock.advance(60)
+    site.record(plan=site.plan.replace(made_at=site.planning.clock.now()), added_id=member_id("cp3"))
+
+    site.run()
+
+    assert site.node.aside.keys() == {earlier.recovery_id}
+
+
 def test_deletes_nothing_if_quorum_is_lost_after_the_confirmation(site: Site) -> None:
     site.record(added_id=member_id("cp3"))
     cleanup = site.decide()

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import io
-import shlex
-import subprocess
 from pathlib import Path
 
 from builders.recovery import RecoveryHarness
@@ -21,7 +19,7 @@ def test_recovery_that_leaves_no_copy_lists_nothing(recovery: RecoveryHarness, t
     assert list(local_copies_page(copies)) == []
 
 
-def test_printed_commands_delete_the_copies_of_all_recoveries_and_keep_the_reports(tmp_path: Path) -> None:
+def test_one_command_is_printed_for_the_copies_of_all_recoveries(tmp_path: Path) -> None:
     recoveries = tmp_path / "state with spaces"
     files = {"r1/work/copies/cp1/snap/db": 30, "r1/work/copies/cp1/wal/0.wal": 12, "r2/work/source/snapshot.db": 7}
     for name, size_bytes in {**files, "r1/report.md": 5}.items():
@@ -30,9 +28,6 @@ def test_printed_commands_delete_the_copies_of_all_recoveries_and_keep_the_repor
     copies = find_local_copies(recoveries)
     draw(Screen(output := io.StringIO(), columns=40), local_copies_page(copies))
 
-    for line in output.getvalue().splitlines():
-        if line.startswith("  rm "):
-            subprocess.run(shlex.split(line), check=True)
-
     assert [(copy.recovery_id, copy.size_bytes) for copy in copies] == [("r1", 42), ("r2", 7)]
-    assert [path.name for path in recoveries.rglob("*") if path.is_file()] == ["report.md"]
+    assert output.getvalue().startswith("Unencrypted")
+    assert [line for line in output.getvalue().splitlines() if line.startswith(" ")] == ["  etcd-dr recover clean"]

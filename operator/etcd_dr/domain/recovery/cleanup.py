@@ -78,7 +78,7 @@ class CleanupEntry:
 
 @dataclass(frozen=True, slots=True)
 class EndedRecovery:
-    """A recovery that has finished or was aborted."""
+    """A recovery that has finished or was aborted, or that the user has left unfinished and followed with another."""
 
     plan: Plan
     progress: JournalProgress
@@ -127,9 +127,13 @@ class EndedRecovery:
         if member is None or self.progress.state is not RecoveryState.FINISHED or plan.chosen.loss != NO_LOSS:
             return False
         is_compared = member.verdict != MemberVerdict.FOREIGN and member.data not in ("empty", "unseen")
-        is_unchanged = files.modified_at is None or files.modified_at <= self.ended_at
         is_rebuilt = plan.method is RecoveryMethod.REBUILD and not plan.facts.has_quorum
-        return is_compared and is_unchanged and (plan.method is RecoveryMethod.REPLACE or is_rebuilt)
+        return is_compared and self._is_unchanged(files) and (plan.method is RecoveryMethod.REPLACE or is_rebuilt)
+
+    def has_found_unused(self, files: OldFiles) -> bool:
+        """Return whether the files are only those that etcd creates if it starts but cannot join its cluster."""
+        member = self.member_of(files)
+        return member is not None and member.data == "empty" and self._is_unchanged(files)
 
     def was_built_from(self, sample: DataSample) -> bool:
         hash_kv = sample.hash_kv
@@ -147,6 +151,9 @@ class EndedRecovery:
         if expected is not None:
             return bool(self._facts_of(steps.BuildData)) and cluster_id == expected.cluster_id
         return any(facts.get("member_id") in member_ids for facts in self._facts_of(steps.AddLearner))
+
+    def _is_unchanged(self, files: OldFiles) -> bool:
+        return files.modified_at is None or files.modified_at <= self.ended_at
 
     def _facts_of(self, kind: type[steps.PlanStep], *, without: steps.PlanStep | None = None) -> list[StepFacts]:
         done = (step for step in self.plan.steps if step.id in self.progress.done and step is not without)

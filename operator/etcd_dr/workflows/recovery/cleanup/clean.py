@@ -15,14 +15,13 @@ from etcd_dr.concurrency import run_all
 from etcd_dr.domain.nodes.old_files import OldFiles, OldKind
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.cleanup import CleanupEntry, DataSample, EndedRecovery
-from etcd_dr.domain.recovery.execution.journal import JournalProgress
+from etcd_dr.domain.recovery.execution.journal import JournalProgress, RecoveryState
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Busy, Cancelled, EtcdDrError, NoUsableMember, RecoveryError, UsageError
 from etcd_dr.hints import ShellCommand, hint, problem_summary
 from etcd_dr.ports.control_plane import Node
 from etcd_dr.ports.files import Workspaces
 from etcd_dr.workflows.journal.lock import read_lock
-from etcd_dr.workflows.journal.status import unfinished_recovery_ids
 from etcd_dr.workflows.recovery.cleanup.decisions import CleanupRules
 from etcd_dr.workflows.recovery.cleanup.other_copies import OtherCopies
 from etcd_dr.workflows.recovery.cleanup.reading import NODE_TIMEOUT_SECONDS, sample_old_data
@@ -141,11 +140,31 @@ def _nodes(session: RecoverySession) -> dict[str, Node]:
     return {node.name: node for node in session.control_plane.nodes} if session.control_plane is not None else {}
 
 
-def _read_state(session: RecoverySession) -> ClusterState:
+def _read_recoveries(session: RecoverySession) -> dict[str, EndedRecovery]:
+    """Return all recoveries, or raise Busy if one can still be resumed or aborted.
+
+    Without a store there is no lock, so a user can follow a failed recovery with a new one. Aborting the first one
+    would then harm the result of the second one.
+    """
     journal = session.journal()
     archive = session.shared_archive
-    lock = read_lock(archive) if archive is not None else None
-    if unfinished := [*unfinished_recovery_ids(journal), *([lock.recovery_id] if lock is not None else [])]:
+    recoveries = {}
+    last_activity = {}
+    for recovery_id in journal.recovery_ids():
+        if (plan := journal.plan(recovery_id)) is not None:
+            entries = journal.entries(recovery_id)
+            recoveries[recovery_id] = EndedRecovery(plan, JournalProgress.of(entries))
+            last_activity[recovery_id] = entries[-1].at if entries else plan.made_at
+    finished = [recovery for recovery in recoveries.values() if recovery.progress.state is RecoveryState.FINISHED]
+    unfinished = [
+        recovery_id
+        for recovery_id, recovery in recoveries.items()
+        if not recovery.progress.state.is_terminal
+        and not any(later.plan.made_at > last_activity[recovery_id] for later in finished)
+    ]
+    if archive is not None and (lock := read_lock(archive)) is not None:
+        unfinished.insert(0, lock.recovery_id)
+    if unfinished:
         raise Busy(
             f"cannot delete old data while recovery {unfinished[0]} is unfinished",
             subject=session.cluster,
@@ -155,6 +174,11 @@ def _read_state(session: RecoverySession) -> ClusterState:
                 ShellCommand(f"etcd-dr recover abort {unfinished[0]}"),
             ),
         )
+    return recoveries
+
+
+def _read_state(session: RecoverySession) -> ClusterState:
+    recoveries = _read_recoveries(session)
     ports = replace(session.assess_ports(), replay_members=None)
     result = assess_cluster(ports, session.cluster)
     assessment = result.assessment
@@ -167,11 +191,6 @@ def _read_state(session: RecoverySession) -> ClusterState:
             subject=session.cluster,
             next_step=hint("Check the cluster first:", ShellCommand("etcd-dr recover assess")),
         )
-
-    recoveries = {}
-    for recovery_id in journal.recovery_ids():
-        if (plan := journal.plan(recovery_id)) is not None:
-            recoveries[recovery_id] = EndedRecovery(plan, JournalProgress.of(journal.entries(recovery_id)))
     catalog = result.catalog
     trusted = catalog.value.trusted if catalog.value is not None else ()
     snapshots = tuple(snapshot for snapshot in trusted if snapshot.is_verified and snapshot.read_failure is None)

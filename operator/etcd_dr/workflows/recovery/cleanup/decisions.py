@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 from etcd_dr.domain.nodes.old_files import OldFiles, OldKind
 from etcd_dr.domain.recovery.cleanup import CleanupEntry, DataSample, EndedRecovery
-from etcd_dr.errors import Cancelled, EtcdDrError
+from etcd_dr.errors import Cancelled, EtcdDrError, SnapshotDamaged, UnsupportedFormat
 from etcd_dr.hints import ShellCommand, hint, problem_summary
 from etcd_dr.workflows.recovery.cleanup.other_copies import OtherCopies, OtherCopy
 
@@ -41,12 +41,10 @@ class CleanupRules:
         if recovery is None:
             advice = "Specify the store or the --state-dir that has the recovery's journal."
             return _keep(files, "the journal of its recovery was not found, so it may be unfinished", advice)
-        if files.kind is OldKind.WORKING_COPY:
-            return _delete(files, "it is a working copy")
-        if files.is_blank:
-            return _delete(files, "it equals the current file" if files.kind is OldKind.FILE else "it has no data")
-        if recovery.is_join_backup(files):
-            return _delete(files, "the recovery has changed only the settings for joining")
+        if not recovery.progress.state.is_terminal:
+            return _keep(files, "its recovery was never finished, although a later one was")
+        if reason := _describe_lack_of_data(files, recovery):
+            return _delete(files, reason)
         if files.kind is OldKind.FILE:
             return _keep(files, "it differs from the current file", "If you need the file, move it to another path.")
         if recovery.has_dropped_v2_keys(files):
@@ -67,6 +65,8 @@ class CleanupRules:
         except EtcdDrError as error:
             if self.lacks_identity and files.is_encrypted:
                 return _keep(files, "it is encrypted, and no private key was specified", _IDENTITY_HINT)
+            if isinstance(error, SnapshotDamaged | UnsupportedFormat) and recovery.has_found_unused(files):
+                return _delete(files, "it has no keys")
             return _keep(files, f"it cannot be read completely: {problem_summary(error.message)}")
         if not sample.records:
             return _delete(files, "it has no keys")
@@ -90,7 +90,8 @@ class CleanupRules:
         if len(source.paths) > 1:
             command = f"ETCD_WAL_DIR={shlex.quote(source.paths[1])} {command}"
         place = f" where you can read the files of {source.node}" if source.node else ""
-        return hint(f"To keep the data in a store, run this command{place}:", ShellCommand(command))
+        afterward = "" if self.has_store else "Then specify the same store for `recover clean`."
+        return hint(f"To keep the data in a store, run this command{place}:", ShellCommand(command), afterward)
 
     def _is_copy(self, files: OldFiles, *, of: OldFiles) -> bool:
         """Return whether the files are the local copy that their recovery has made of a directory on a node."""
@@ -104,6 +105,15 @@ class CleanupRules:
 _IDENTITY_HINT = hint(
     "To let etcd-dr read the encrypted files, run:", ShellCommand("etcd-dr recover clean --identity KEYFILE")
 )
+
+
+def _describe_lack_of_data(files: OldFiles, recovery: EndedRecovery) -> str:
+    """Return why the files have no content of their own, or an empty string if they may have some."""
+    if files.kind is OldKind.WORKING_COPY:
+        return "it is a working copy"
+    if files.is_blank:
+        return "it equals the current file" if files.kind is OldKind.FILE else "it has no data"
+    return "the recovery has changed only the settings for joining" if recovery.is_join_backup(files) else ""
 
 
 def _delete(files: OldFiles, reason: str) -> CleanupEntry:
