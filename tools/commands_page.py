@@ -125,6 +125,7 @@ _GUIDES = {
     "recover resume": "how-to/resume-a-recovery",
     "recover abort": "how-to/resume-a-recovery",
     "recover undo": "how-to/undo-a-restore",
+    "recover clean": "how-to/restore-a-cluster",
     "recover": "how-to/recover-quorum",
     "objects": "how-to/restore-objects",
     "keys": "how-to/restore-keys",

@@ -25,6 +25,7 @@ from etcd_dr.domain.keys.undo_jobs import UndoJobStatus
 from etcd_dr.domain.maintenance.plan import DefragmentationBlockReason
 from etcd_dr.domain.members.quorum import QuorumVerdict
 from etcd_dr.domain.monthly_report.report import ReportVerdict
+from etcd_dr.domain.nodes.old_files import OldKind
 from etcd_dr.domain.nodes.owners import OwnerState
 from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome
 from etcd_dr.domain.objects.rules import RestoreApproval
@@ -479,6 +480,15 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
             "the `path`, `size_bytes` and `recovery_id` of each unencrypted copy of etcd's data that this cluster's "
             "recoveries have left on this machine"
         ),
+    },
+    "recover clean": {
+        "deleted": "the deleted items; in a dry run, the items that would be deleted",
+        "deleted.node": "null for the copies on this machine",
+        "deleted.kind": (OldKind, "what the recovery has left"),
+        "deleted.snapshot_id": "the snapshot that has the same data; null if the decision needs no snapshot",
+        "deleted.may_be_only_copy": "whether the item is deleted only because of `--allow-data-loss`",
+        "kept.next_step": "the commands that save or discard the item",
+        "unchecked": "the nodes that could not be listed, and may still have old data",
     },
     "recover status": {
         "now": _CURRENT_STATE,

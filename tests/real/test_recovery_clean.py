@@ -12,6 +12,7 @@ import pytest
 from etcd_dr.hints import hint_commands
 from real.peers.local_cluster import LocalCluster
 from real.recovery_driver import RecoveryDriver
+from scenarios.documented_json import differences, examples
 
 pytestmark = pytest.mark.suite("recovery")
 
@@ -31,6 +32,7 @@ def three_nodes(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> I
 def clean(driver: RecoveryDriver, *arguments: str, status: int) -> dict[str, Any]:
     result = driver.cli("recover", "clean", *arguments, "-o", "json")
     assert result.status == status, result.out + result.err
+    assert list(differences(examples()["recover clean"], result.document)) == []
     return dict(result.document)
 
 
