@@ -108,6 +108,96 @@ def test_page_refreshes_without_errors_and_is_legible_on_a_phone(
     assert tab.evaluate(_FIND_LOW_CONTRAST_TEXT) == []
 
 
+_FIND_OVERLAPPING_TEXT = """
+(() => {
+  // The labels of a narrow table are pseudo-elements, which cannot be measured. Replace them with equal elements.
+  for (const cell of document.querySelectorAll("[data-label]")) {
+    const style = getComputedStyle(cell, "::before");
+    if (style.content === "none") continue;
+    const label = Object.assign(document.createElement("span"), { textContent: cell.dataset.label });
+    for (const name of ["display", "float", "position", "top", "left", "width", "margin", "fontSize", "fontWeight"]) {
+      label.style[name] = style[name];
+    }
+    cell.dataset.label = "";
+    cell.prepend(label);
+  }
+  const lines = [];
+  const walker = document.createTreeWalker(document.querySelector("main"), NodeFilter.SHOW_TEXT);
+  while (walker.nextNode()) {
+    const node = walker.currentNode;
+    const element = node.parentElement;
+    const isClipped = element.closest(".unseen, title") || element.closest("thead")?.offsetHeight <= 1;
+    if (!node.textContent.trim() || isClipped || !element.checkVisibility()) continue;
+    const range = document.createRange();
+    range.selectNodeContents(node);
+    const gap = element.closest(".ticks") ? 4 : -1; // Times need a gap. The parts of a sentence may touch.
+    for (const box of range.getClientRects()) lines.push({ node, box, gap });
+  }
+  const overlaps = [];
+  lines.forEach((a, index) => {
+    for (const b of lines.slice(0, index)) {
+      const across = Math.min(a.box.right, b.box.right) - Math.max(a.box.left, b.box.left);
+      const down = Math.min(a.box.bottom, b.box.bottom) - Math.max(a.box.top, b.box.top);
+      if (a.node !== b.node && across > -a.gap && down > 3) overlaps.push([a.node.textContent, b.node.textContent]);
+    }
+  });
+  return overlaps;
+})()
+"""
+_FIND_TABLES_WIDER_THAN_THEIR_CARDS = """
+Array.from(document.querySelectorAll(".card")).filter((card) => card.scrollWidth > card.clientWidth).map((card) => card.id)
+"""
+
+
+@pytest.mark.parametrize("width", [320, 390, 660, 840, 900, 1130, 1400])
+def test_page_needs_no_sideways_scrolling_and_no_labels_overlap(
+    browser: Chromium, client: PageClient, width: int
+) -> None:
+    """The widths 660, 840 and 1130 are the narrowest of a layout."""
+    paths = ["/", "/clusters/edge-berlin", *(f"/clusters/prod?range={name}" for name in ("24h", "7d", "30d", "all"))]
+    tab = browser.open("about:blank", width=width, height=800)
+
+    for path in paths:
+        tab.navigate(address(client, path))
+        tab.evaluate("document.querySelectorAll('details').forEach((details) => { details.open = true; })")
+
+        assert tab.evaluate("document.documentElement.scrollWidth") <= width, path
+        assert tab.evaluate(_FIND_TABLES_WIDER_THAN_THEIR_CARDS) == [], path
+        assert tab.evaluate(_FIND_OVERLAPPING_TEXT) == [], path
+
+
+def test_phone_shows_the_revisions_and_does_not_split_options(browser: Chromium, client: PageClient) -> None:
+    tab = browser.open(address(client, "/clusters/prod"), width=320, height=740)
+
+    assert tab.evaluate("document.querySelector('#points [data-label=Revision]').checkVisibility()")
+    line_counts = tab.evaluate(
+        """Array.from(document.querySelectorAll("#vanished .command span"), (word) => {
+          const range = document.createRange();
+          range.selectNodeContents(word);
+          return range.getClientRects().length;
+        })"""
+    )
+    assert set(line_counts) == {1}
+
+
+def test_lost_connection_is_visible_on_a_scrolled_page_and_is_announced_once(browser: Chromium) -> None:
+    with serve_status_page() as client:
+        tab = refresh(browser.open(address(client, "/clusters/prod"), width=390, height=740))
+        tab.evaluate("scrollTo(0, 2000)")
+    for _ in range(2):
+        tab.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
+    tab.wait_for("document.body.dataset.connection === 'lost'")
+    tab.evaluate("window.announced = document.querySelector('[role=alert]').firstChild")
+
+    tab.evaluate("{ const realNow = Date.now; Date.now = () => realNow() + 600_000; }")
+    tab.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
+    tab.wait_for("/1\\dm ago/.test(document.getElementById('lost').innerText)")
+
+    assert tab.evaluate("scrollY") > 1000
+    assert first_screen_texts(tab, "[role=alert]")[0].startswith("Connection lost")
+    assert tab.evaluate("document.querySelector('[role=alert]').firstChild === window.announced")
+
+
 _START_DELAYED_REFRESH = """
 (async () => {
   const real = window.fetch;
@@ -272,13 +362,14 @@ def test_user_signs_in_and_out(browser: Chromium, tmp_path: Path) -> None:
     token_file = tmp_path / "token"
     token_file.write_text(TOKEN)
     with serve_status_page(token_file=token_file) as client:
-        tab = browser.open(address(client, "/clusters/prod"))
+        tab = browser.open(address(client, "/clusters/prod?range=7d#points"))
         assert tab.evaluate("document.querySelector('h1').textContent") == "Sign in to etcd-dr"
 
         tab.evaluate(f"document.getElementById('token').value = {TOKEN!r}; document.forms[0].submit()")
-        tab.wait_for("document.getElementById('clusters') !== null")
+        tab.wait_for("document.getElementById('members') !== null")
         refresh(tab)
 
+        assert tab.evaluate("location.href") == address(client, "/clusters/prod?range=7d#points")
         assert tab.evaluate("document.cookie") == ""
         tab.evaluate("document.querySelector('footer form').submit()")
         tab.wait_for("document.getElementById('token') !== null")

@@ -29,6 +29,7 @@ from etcd_dr.hints import ShellCommand, hint, hint_parts
 DEPLOYMENT_VARIABLE = "OPERATOR_DEPLOYMENT"
 """The operator's Deployment as NAMESPACE/NAME. The chart sets this variable."""
 
+_KEY_PLACEHOLDER = PLACEHOLDER_DIRECTORY / "etcd-dr.key"
 _OPERATOR_COMMAND = re.compile(
     r"etcd-dr (snapshot (save|import|copy|sign|pin|unpin|prune|delete|undelete|verify-external)|members defragment"
     r"|config (check|show)|status (objectives|report)|operator)\b"
@@ -107,6 +108,7 @@ class OperatorHints:
         return " ".join(sentences)
 
     def _complete_line(self, line: str, target: Target) -> str:
+        line = line.replace("--identity KEYFILE", f"--identity {_KEY_PLACEHOLDER}")
         return "".join(self._complete_command(command, target) for command in _COMMAND_START.split(line))
 
     def _complete_command(self, command: str, target: Target) -> str:
@@ -160,7 +162,7 @@ def _reader_options(target: Target, location: OperatorLocation, *, needs_setting
     options |= platform_cli(target.platform).credential_options(location)
     if target.encryption.enabled:
         identities = list(map(location.path_for_reader, target.encryption.identity_files))
-        options["identity"] = identities or [PLACEHOLDER_DIRECTORY / "etcd-dr.key"]
+        options["identity"] = identities or [_KEY_PLACEHOLDER]
     return options
 
 

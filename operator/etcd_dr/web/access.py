@@ -3,7 +3,9 @@
 - The token is compared in constant time. The token file is read on every request, so the token can be rotated without a
   restart.
 - The session cookie does not contain the token, but is signed with a key derived from it. A session is therefore valid
-  on every replica, survives restarts, and becomes invalid when the token changes.
+  on every replica, and becomes invalid when the token changes.
+- A process remembers the sessions that have signed out. It cannot know those from before its start, so it rejects every
+  session that is older than itself.
 - The user name header is trusted only on requests from the proxy's addresses. All other requests need the token.
 - If neither a token nor a proxy is configured, the server listens on loopback and accepts only local host names, to
   prevent DNS rebinding attacks.
@@ -12,12 +14,14 @@
 from __future__ import annotations
 
 import hmac
+import secrets
 import shlex
 from collections.abc import Callable
 from dataclasses import dataclass
 from hashlib import sha256
 from ipaddress import ip_address, ip_network
 from pathlib import Path
+from threading import Lock
 
 from starlette.requests import HTTPConnection
 
@@ -57,6 +61,10 @@ class PageAuthenticator:
         self._now = now
         self._on_token_error = on_token_error
         self._has_token = True
+        self._started_at = int(now())
+        self._ended_sessions: dict[str, int] = {}
+        """The expiry time of each session that has signed out, by its cookie."""
+        self._ended_sessions_lock = Lock()
         self._trusted_networks = [ip_network(text) for text in page.proxy.trusted_addresses] if page.proxy else []
 
     def is_host_allowed(self, host: str) -> bool:
@@ -87,8 +95,20 @@ class PageAuthenticator:
         token = self._current_token()
         if token is None or not _tokens_match(submitted.strip(), token):
             return None
-        expires_at = str(int(self._now()) + SESSION_SECONDS)
-        return f"{expires_at}.{_sign_session(expires_at, token)}"
+        expires_at = max(int(self._now()), self._started_at) + SESSION_SECONDS  # The clock may have been set back.
+        session = f"{expires_at}.{secrets.token_hex(16)}"
+        return f"{session}.{_sign_session(session, token)}"
+
+    def end_session(self, connection: HTTPConnection) -> None:
+        """Reject the request's session cookie from now on."""
+        cookie = connection.cookies.get(SESSION_COOKIE, "")
+        token = self._current_token()
+        if token is None or not self._is_valid_session(cookie, token):
+            return
+        now = self._now()
+        with self._ended_sessions_lock:
+            unexpired = {ended: expiry for ended, expiry in self._ended_sessions.items() if expiry > now}
+            self._ended_sessions = unexpired | {cookie: _expiry_of(cookie)}
 
     def uses_tls(self, connection: HTTPConnection) -> bool:
         """Return whether the browser connected over TLS, either directly or through a proxy.
@@ -134,12 +154,12 @@ class PageAuthenticator:
         return token
 
     def _is_valid_session(self, cookie: str, token: str) -> bool:
-        expires_at, _, signature = cookie.partition(".")
-        if not (expires_at.isascii() and expires_at.isdecimal() and len(expires_at) <= 12):
+        session, _, signature = cookie.rpartition(".")
+        if not hmac.compare_digest(signature.encode(), _sign_session(session, token).encode()):
             return False
-        return hmac.compare_digest(signature.encode(), _sign_session(expires_at, token).encode()) and self._now() < int(
-            expires_at
-        )
+        expires_at = _expiry_of(cookie)
+        is_current = self._started_at + SESSION_SECONDS <= expires_at and self._now() < expires_at
+        return is_current and cookie not in self._ended_sessions
 
 
 def read_token(file: Path) -> str:
@@ -183,6 +203,11 @@ def _tokens_match(submitted: str, token: str) -> bool:
     return hmac.compare_digest(sha256(submitted.encode()).digest(), sha256(token.encode()).digest())
 
 
-def _sign_session(expires_at: str, token: str) -> str:
+def _expiry_of(cookie: str) -> int:
+    """Return the Unix time at which a correctly signed cookie expires."""
+    return int(cookie.partition(".")[0])
+
+
+def _sign_session(session: str, token: str) -> str:
     key = sha256(b"etcd-dr status page session\0" + token.encode()).digest()
-    return hmac.new(key, expires_at.encode(), sha256).hexdigest()
+    return hmac.new(key, session.encode(), sha256).hexdigest()

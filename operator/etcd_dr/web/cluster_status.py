@@ -35,6 +35,8 @@ HEADLINES = {
     "data.older_than_snapshot": "Data loss detected",
     "drill.failed": "Drill failed",
     "leader.none": "No leader",
+    "members.fewer": "Members are missing",
+    "nodes.no_access": "No access to the nodes",
     "quorum.lost": "Quorum lost",
     "quorum.no_tolerance": "No fault tolerance",
     "quorum.unknown": "Quorum status unknown",
@@ -130,6 +132,14 @@ class ClusterStatus:
         return any(notice.code == "data.older_than_snapshot" for notice in self.notices)
 
     @property
+    def node_access_problem(self) -> str:
+        """The reservation to show next to the readiness verdict if `restore` may be unable to start, or nothing."""
+        codes = {reason.code for reason in self.readiness.reasons if reason.severity is not Severity.INFO}
+        if "nodes.no_access" in codes:
+            return "Node access must be set up first"
+        return "No nodes are configured" if "nodes.not_checked" in codes else ""
+
+    @property
     def is_unreachable(self) -> bool:
         return _is_unreachable(self.state.report)
 
@@ -164,6 +174,8 @@ class ClusterStatus:
         # The loss of fault tolerance is usually a consequence, but it must not be hidden in a disclosure element.
         if report and any(finding.severity is not Severity.INFO for finding in report.by_code("quorum.no_tolerance")):
             headlines.append(HEADLINES["quorum.no_tolerance"])
+        if self.state.failures and not self.is_emergency:  # This is usually a consequence too.
+            headlines.append(HEADLINES["snapshot.failing"])
         if self.recovery is not None and self.is_recovering:
             headlines.append(_RECOVERY_HEADLINES[self.recovery.state])
         if headlines:
@@ -171,6 +183,15 @@ class ClusterStatus:
         if report is None:
             return ("Not checked yet",)
         return ("No backup problems found" if report.quorum.verdict is QuorumVerdict.NOT_ASKED else "Healthy",)
+
+    @property
+    def title(self) -> str:
+        """The state and the name in one line, for the browser's tab."""
+        return f"{'Check overdue' if self.is_overdue else ', '.join(self.headlines)}: {self.name}"
+
+    @property
+    def needs_attention(self) -> bool:
+        return self.is_overdue or self.icon != "yes"
 
     @property
     def icon(self) -> str:

@@ -1,15 +1,16 @@
 """The routes and the HTTP server of the status page.
 
-No route changes server state. The response headers forbid third-party content, framing and the caching of pages. An
-unauthenticated request receives a 401 response, with a login form for pages or a JSON error for the API.
+No route changes a cluster or a store. The response headers forbid third-party content, framing and the caching of pages.
+An unauthenticated request receives a 401 response, with a login form for pages or a JSON error for the API.
 """
 
 from __future__ import annotations
 
+import re
 from hashlib import sha256
 from importlib.resources import files
 from typing import Any
-from urllib.parse import parse_qs
+from urllib.parse import parse_qs, quote
 
 from starlette.applications import Starlette
 from starlette.datastructures import MutableHeaders
@@ -32,6 +33,7 @@ from etcd_dr.web.rendering import load_template
 from etcd_dr.web.views import cluster_view, describe_leadership, overview, replica_view
 
 _MAX_FORM_BYTES = 8192
+_CLUSTER_PAGE = re.compile(r"/clusters/[^/]+")
 
 _PUBLIC_PATH_PREFIXES = ("/static/", "/login")
 _PATHS_FOR_ANY_HOST = ("/static/page.css", "/static/icon.svg")
@@ -88,6 +90,8 @@ class StatusPageApp:
             Route("/logout", self.logout, methods=["POST"]),
             Route("/static/{name}", self.asset),
         ]
+        if authenticator.accepts_token:  # The form on a cluster's page posts to that page, so that the link is kept.
+            routes.append(Route("/clusters/{name}", self.login, methods=["POST"]))
         handlers: Any = {HTTPException: self.handle_http_error, Exception: self.handle_unexpected_error}
         self._app = Starlette(routes=routes, exception_handlers=handlers)
         self._app.router.redirect_slashes = False
@@ -97,7 +101,8 @@ class StatusPageApp:
             return
         path: str = scope["path"]
         if self._base and (path == self._base or path.startswith(f"{self._base}/")):
-            path = path[len(self._base) :] or "/"
+            path = path[len(self._base) :]
+        path = path.removesuffix("/") or "/"
         scope = {**scope, "path": path, "raw_path": path.encode(), "root_path": ""}
         await self._select_handler(scope)(scope, receive, _with_security_headers(send))
 
@@ -111,7 +116,8 @@ class StatusPageApp:
             )
             return self._error_response(request, 421, "Host name not allowed", text)  # This prevents DNS rebinding.
         visitor = self._authenticator.authenticate(request)
-        if visitor is None and not scope["path"].startswith(_PUBLIC_PATH_PREFIXES):
+        is_login = request.method == "POST" and _is_cluster_page(request) and self._authenticator.accepts_token
+        if visitor is None and not is_login and not scope["path"].startswith(_PUBLIC_PATH_PREFIXES):
             return self._unauthorized(request)
         scope["etcd_dr_visitor"] = visitor
         return self._app
@@ -151,11 +157,12 @@ class StatusPageApp:
             peer = request.client.host if request.client else ""
             self._events.emit("page.login_refused", level="warning", address=peer)
             return self._login_form(request, is_refused=True)
-        response = RedirectResponse(f"{self._base}/", status_code=303)
+        response = RedirectResponse(self._base + _address_after_login(request), status_code=303)
         response.set_cookie(SESSION_COOKIE, session, max_age=SESSION_SECONDS, **self._cookie_attributes(request))
         return response
 
     def logout(self, request: Request) -> Response:
+        self._authenticator.end_session(request)
         response = RedirectResponse(f"{self._base}/", status_code=303)
         response.delete_cookie(SESSION_COOKIE, **self._cookie_attributes(request))
         return response
@@ -213,6 +220,7 @@ class StatusPageApp:
             "login.html",
             status_code=401,
             accepts_token=self._authenticator.accepts_token,
+            posts_to_own_address=_is_cluster_page(request),
             is_refused=is_refused,
             now=self._clock.now(),
         )
@@ -260,6 +268,18 @@ async def _read_form_token(request: Request) -> str:
         return parse_qs(body.decode("utf-8"), max_num_fields=5).get("token", [""])[0]
     except ValueError:
         return ""
+
+
+def _is_cluster_page(request: Request) -> bool:
+    return _CLUSTER_PAGE.fullmatch(request.scope["path"]) is not None
+
+
+def _address_after_login(request: Request) -> str:
+    """Return the cluster's page on which the user signed in, or else the overview. The base path is omitted."""
+    if not _is_cluster_page(request):
+        return "/"
+    query = str(request.query_params)
+    return quote(request.scope["path"]) + (f"?{query}" if query else "")
 
 
 def _wants_json(request: Request) -> bool:

@@ -30,6 +30,8 @@ _TICK_INTERVALS = (
     *(timedelta(days=days) for days in (1, 2, 7, 14, 30, 90, 365)),
 )
 _MAX_TICKS = 6
+_NOW_LABEL_SHARE = 0.13
+"""The share of the axis at its end that has no tick, so that no label touches the label "now"."""
 _MIN_BAR_WIDTH_PERCENT = 1.2
 """The minimum width of a timeline bar. It ensures that an interval of only a few seconds is visible."""
 
@@ -144,7 +146,11 @@ def _ticks(range_start: datetime, now: datetime) -> list[tuple[datetime, str]]:
     else:
         time_format = "%Y"
     timestamps = [first + step * number for number in range(_MAX_TICKS + 1)]
-    return [(timestamp, timestamp.strftime(time_format)) for timestamp in timestamps if timestamp < now - span * 0.04]
+    return [
+        (timestamp, timestamp.strftime(time_format))
+        for timestamp in timestamps
+        if timestamp < now - span * _NOW_LABEL_SHARE
+    ]
 
 
 def snapshot_lane(snapshot: Snapshot) -> str:

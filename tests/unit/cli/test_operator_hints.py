@@ -47,8 +47,8 @@ def complete(hints: OperatorHints, command: str) -> str:
     ("command", "expected"),
     [
         ("etcd-dr restore", f"etcd-dr restore --cluster prod {STORE} {IDENTITY}"),
+        ("etcd-dr drill run --identity KEYFILE", f"etcd-dr drill run --cluster prod {STORE} {IDENTITY}"),
         ("etcd-dr recover status ID", f"etcd-dr recover status --cluster prod {STORE} ID"),
-        ("etcd-dr drill run --identity KEYFILE", f"etcd-dr drill run --cluster prod {STORE} --identity KEYFILE"),
         ("etcd-dr docs outage", "etcd-dr docs outage"),
         ("journalctl -u etcd-dr -n 50", "journalctl -u etcd-dr -n 50"),
         ("etcd-dr snapshot save", f"{IN_POD} snapshot save --cluster prod"),

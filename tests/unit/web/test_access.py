@@ -8,9 +8,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from starlette.requests import HTTPConnection
 
+from etcd_dr.config.model import StatusPageSection
 from etcd_dr.errors import ConfigError
-from etcd_dr.web.access import SESSION_SECONDS
+from etcd_dr.web.access import SESSION_SECONDS, PageAuthenticator
 from fakes.page_client import TOKEN, PageClient, serve_status_page
 
 BEARER = {"Authorization": f"Bearer {TOKEN}"}
@@ -75,6 +77,48 @@ def test_browser_signs_in_and_out(protected_page: PageClient) -> None:
     assert 'etcd-dr-page=""' in logout.headers["set-cookie"]
 
 
+def test_signing_out_ends_only_that_session(protected_page: PageClient) -> None:
+    first, second, third = (protected_page.sign_in(TOKEN).cookie for _ in range(3))
+
+    for cookie in (first, second):
+        protected_page.request("/logout", method="POST", Cookie=cookie)
+
+    assert [protected_page.request("/", Cookie=cookie).status for cookie in (first, second, third)] == [401, 401, 200]
+
+
+def test_restart_does_not_revive_a_session(protected_page: PageClient, token_file: Path) -> None:
+    cookie = protected_page.sign_in(TOKEN).cookie
+    request = HTTPConnection({"type": "http", "headers": [(b"cookie", cookie.encode())]})
+    signed_in_at = protected_page.clock.now().timestamp()
+
+    def process_started_at(time: float) -> PageAuthenticator:
+        return PageAuthenticator(StatusPageSection(token_file=token_file), lambda: time, on_token_error=print)
+
+    assert process_started_at(signed_in_at).authenticate(request) is not None
+    assert process_started_at(signed_in_at + 1).authenticate(request) is None
+
+
+@pytest.mark.parametrize(
+    ("link", "location"),
+    [
+        ("/etcd-dr/clusters/prod?range=7d", "/etcd-dr/clusters/prod?range=7d"),
+        ("/clusters/prod/", "/etcd-dr/clusters/prod"),
+        ("/clusters/%0D%0A%5Cexample.net", "/etcd-dr/clusters/%0D%0A%5Cexample.net"),
+    ],
+)
+def test_signing_in_on_a_cluster_page_returns_to_it(token_file: Path, link: str, location: str) -> None:
+    with serve_status_page(token_file=token_file, base_path="/etcd-dr") as client:
+        form = client.request(link)
+        refused = client.request(link, method="POST", body="token=wrong")
+        accepted = client.request(link, method="POST", body=f"token={TOKEN}")
+
+    for response in (form, refused):
+        assert response.status == 401
+        assert '<form method="post">' in response.body
+    assert accepted.status == 303
+    assert accepted.headers["location"] == location
+
+
 def test_login_rejects_a_wrong_token_and_an_oversized_form(protected_page: PageClient) -> None:
     response = protected_page.sign_in("wrong-wrong-wrong-wrong")
 
@@ -87,11 +131,12 @@ def test_login_rejects_a_wrong_token_and_an_oversized_form(protected_page: PageC
 def test_session_expires_and_cannot_be_forged(protected_page: PageClient) -> None:
     cookie = protected_page.sign_in(TOKEN).cookie
     name, _, value = cookie.partition("=")
-    expires_at, _, signature = value.partition(".")
+    expires_at, session_id, signature = value.split(".")
 
     for forged in (
-        f"{int(expires_at) + 1}.{signature}",
-        f"{expires_at}.{signature[:-1]}0",
+        f"{int(expires_at) + 1}.{session_id}.{signature}",
+        f"{expires_at}.{session_id}0.{signature}",
+        f"{expires_at}.{session_id}.{signature[:-1]}x",
         f"{expires_at}.",
         f".{signature}",
         "٣.x",

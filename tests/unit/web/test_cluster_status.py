@@ -213,3 +213,41 @@ def test_cluster_is_not_healthy_before_its_first_check(client: PageClient) -> No
 
     assert "Not checked yet" in text
     assert "Healthy" not in text
+
+
+@pytest.mark.parametrize(
+    ("situation", "title"),
+    [
+        ("healthy", "Healthy: prod"),
+        ("one member down", "One member is unreachable, No fault tolerance: prod"),
+        ("store unreachable", "Store is unreachable, Snapshots are failing: prod"),
+    ],
+)
+def test_overview_states_the_problems_in_its_title_and_announcement(
+    client: PageClient, situation: str, title: str
+) -> None:
+    text = screen(client, "/", SITUATIONS[situation]())
+
+    page = client.request("/").body
+    assert f"<title>{title} · etcd-dr" in page
+    assert f'data-say="{title}"' in page
+    assert title.removesuffix(": prod").split(", ")[-1] in text
+
+
+def test_trailing_slash_is_ignored(client: PageClient) -> None:
+    assert screen(client, f"{PROD}/") == screen(client, PROD)
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_members_keep_their_names_if_none_responds(operator: OperatorHarness, is_restarted: bool) -> None:
+    """The names come from an earlier health check, or else from the newest snapshot."""
+    if is_restarted:
+        operator.check_schedule()
+    else:
+        operator.controller.check_health()
+    operator.stop_etcd()
+
+    operator.controller.check_health()
+
+    status = cluster_status(operator.scope.state, now=operator.clock.now())
+    assert [(badge.name, badge.status) for badge in status.members] == [(f"m{n}", "not responding") for n in (1, 2, 3)]

@@ -212,7 +212,7 @@ def test_overview_sorts_clusters_by_severity(client: PageClient) -> None:
     page = client.request("/").body
 
     assert listed_clusters(page) == ["edge-berlin", "edge-oslo", "lab", "staging", "prod"]
-    assert "<title>1 in an outage, 1 no, 1 unknown, 2 yes, with warnings, 1 yes" in page
+    assert "<title>Quorum lost: edge-berlin, and problems in 2 more clusters ·" in page
 
 
 def test_page_reflects_updates_to_the_status_board(client: PageClient) -> None:
@@ -234,7 +234,7 @@ def test_data_loss_comes_before_the_quorum_of_a_cluster_that_restarted_empty(cli
     assert page.index("the cluster is empty") < page.index("etcd-dr restore --cluster prod") < page.index("at-risk")
     assert "Healthy" not in page
     assert "Quorum lost" not in page
-    assert "1 with data loss" in overview
+    assert "Data loss detected" in overview
     assert listed_clusters(overview).index("prod") < 2
 
 
@@ -453,7 +453,7 @@ def test_json_api_lists_deleted_objects_by_namespace(client: PageClient) -> None
 
 
 def test_unknown_paths_and_path_traversal_return_404(client: PageClient) -> None:
-    clusters = [f"/clusters/{name}" for name in ("", "missing", "prod/", "..%2f..%2fetc")]
+    clusters = [f"/clusters/{name}" for name in ("", "missing", "prod/x", "..%2f..%2fetc")]
     files = [
         f"/static/{name}" for name in ("", "no.css", "../site.py", "..%2fsite.py", "%2e%2e/site.py", "/etc/passwd")
     ]
@@ -593,7 +593,7 @@ def test_cluster_without_reachable_members_is_listed_first_with_a_hint(client: P
 
     text = visible_text(overview.partition("<main")[2])
     assert listed_clusters(overview)[:2] == ["prod", "edge-berlin"]
-    assert "<title>2 in an outage" in overview
+    assert "<title>No member is responding: prod, and problems in 3 more clusters" in overview
     assert text.index("No member is responding") < text.index("etcd-dr restore") < text.index("Next snapshot")
     assert '<section class="status no"' in page
 

@@ -5,6 +5,8 @@
   const REFRESH_INTERVAL_MS = 5000;
   const main = document.getElementById("main");
   const connectionWarning = document.getElementById("lost");
+  const connectionAlert = document.getElementById("lost-alert");
+  const connectionAge = document.getElementById("lost-age"); // Outside the alert, which is read out when it changes.
   const announcer = document.getElementById("said");
   const serverHtml = new Map(); // The last HTML received for each section ID, without the copy buttons.
   let skewMs = 0; // How far the server's clock is ahead of the browser's. Ages use the server's clock.
@@ -33,11 +35,7 @@
       status.classList.add("overdue");
       for (const label of status.querySelectorAll(".if-overdue")) label.hidden = false;
     }
-    if (failures > 1) {
-      const renderedAt = main.dataset.renderedAt;
-      connectionWarning.textContent = "Connection lost. This page was last updated at " + renderedAt.slice(11, 19) +
-        " UTC, " + formatAge((now - Date.parse(renderedAt)) / 1000) + ". The current state may be different.";
-    }
+    if (failures > 1) connectionAge.textContent = "(" + formatAge((now - Date.parse(main.dataset.renderedAt)) / 1000) + ")";
   };
 
   const copyCommand = async (code, button) => {
@@ -51,8 +49,15 @@
     setTimeout(() => { button.textContent = "copy"; }, 2000);
   };
 
+  // A browser would otherwise break a line inside an option, such as between the two hyphens of --cluster.
+  const keepWordsTogether = (code) => {
+    const asNode = (text) => text.trim() ? Object.assign(document.createElement("span"), { textContent: text }) : text;
+    code.replaceChildren(...code.textContent.split(/(\s+)/).map(asNode));
+  };
+
   const addCopyButtons = (root) => {
     root.querySelectorAll("code.command").forEach((code, number) => {
+      keepWordsTogether(code);
       const button = document.createElement("button");
       button.type = "button";
       button.className = "copy";
@@ -98,6 +103,9 @@
   const showConnection = (state) => {
     document.body.dataset.connection = state;
     connectionWarning.hidden = state !== "lost";
+    const message = state !== "lost" ? "" :
+      "Connection lost. This page was last updated at " + main.dataset.renderedAt.slice(11, 19) + " UTC";
+    if (connectionAlert.textContent !== message) connectionAlert.textContent = message;
     if (state === "lost") document.title = "Connection lost · etcd-dr";
   };
 

@@ -36,7 +36,13 @@ from etcd_dr.domain.snapshots.manifest import (
 from etcd_dr.domain.snapshots.mass_deletion import PINNED_BY, MassDeletionThresholds
 from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
-from etcd_dr.domain.snapshots.verification import DrillRecord, VerificationLevel, VerificationOrigin, VerificationResult
+from etcd_dr.domain.snapshots.verification import (
+    DrillRecord,
+    FailedDryRun,
+    VerificationLevel,
+    VerificationOrigin,
+    VerificationResult,
+)
 from etcd_dr.errors import Failure
 from etcd_dr.workflows.readiness.settings import drill_max_age, objectives_of, readiness_settings
 from fakes.catalog import catalog_of, snapshot, utc_time, with_verification
@@ -539,3 +545,36 @@ def test_maximum_drill_age_is_configured_or_derived_from_the_schedule(drill_yaml
     (target,) = resolve_all(parse_config(CONFIG.replace("max_age: 30d", drill_yaml), {}, subject="the test"))
 
     assert drill_max_age(target, now=NOW) == readiness_settings(target, now=NOW).drill_max_age == age
+
+
+ONLY_ENDPOINTS = ReadinessSettings(has_only_endpoints=True)
+
+
+def after_failed_dry_run(reason: str) -> Snapshot:
+    failure = FailedDryRun(at=NOW, by="root@cp1", reason=reason)
+    return with_verification(
+        good_snapshot(), VerificationLevel.INTACT, VerificationResult.INCONCLUSIVE, at=NOW, failed_dry_run=failure
+    )
+
+
+def test_operator_warns_if_only_endpoints_are_configured() -> None:
+    facts = make_facts(node_access=None, settings=ONLY_ENDPOINTS)
+
+    assert_verdict(facts, ReadinessVerdict.YES_BUT, reasons=["nodes.not_checked"])
+
+
+@pytest.mark.parametrize(
+    ("settings", "reason", "verdict", "code"),
+    [
+        (ONLY_ENDPOINTS, "nodes: none were found", ReadinessVerdict.NO, "nodes.no_access"),
+        (ONLY_ENDPOINTS, "key: none was specified", ReadinessVerdict.YES_BUT, "dry_run.failed"),
+        (ReadinessSettings(), "nodes: none were found", ReadinessVerdict.YES_BUT, "dry_run.failed"),
+    ],
+)
+def test_dry_run_without_nodes_means_no_only_if_none_are_configured(
+    settings: ReadinessSettings, reason: str, verdict: ReadinessVerdict, code: str
+) -> None:
+    facts = make_facts(OLDER, after_failed_dry_run(reason), node_access=None, settings=settings)
+
+    assert_verdict(facts, verdict, reasons=[code])
+    assert evaluate_readiness(facts).backup_verdict is not ReadinessVerdict.NO
