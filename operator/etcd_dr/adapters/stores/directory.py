@@ -155,6 +155,7 @@ class FileTree:
         self._guard = guard
         self._backup_folders = (*filter(None, prefix.split("/")), FORMAT_VERSION)
         self._repaired_for_uid = 0
+        self._has_opened_root = False
 
     def url(self, key: str = "") -> str:
         return f"file://{self.root}/{key}"
@@ -310,15 +311,12 @@ class FileTree:
 
     def _open_root(self) -> int:
         try:
-            return os.open(self.root, _DIRECTORY_FLAGS)
+            root = os.open(self.root, _DIRECTORY_FLAGS)
         except FileNotFoundError as error:  # do not create the root, because a mount may have failed
             raise StoreMisconfigured(
                 "the store directory does not exist",
                 subject=f"file://{self.root}",
-                next_step=hint(
-                    "If the directory is on a separate file system, mount it. Otherwise, create the directory:",
-                    ShellCommand(f"mkdir -p -m 0700 {quote(str(self.root))}"),
-                ),
+                next_step=self._missing_root_hint(),
             ) from error
         except NotADirectoryError as error:
             raise StoreMisconfigured(
@@ -329,6 +327,21 @@ class FileTree:
                     ShellCommand("etcd-dr snapshot status FILE"),
                 ),
             ) from error
+        self._has_opened_root = True
+        return root
+
+    def _missing_root_hint(self) -> str:
+        if self._has_opened_root:
+            return hint(
+                f"The directory {self.root} has disappeared. Mount its file system again, or move it back. Do not "
+                "create an empty directory unless its backups are permanently lost. Then check the store:",
+                ShellCommand("etcd-dr snapshot list"),
+            )
+        return hint(
+            "If the directory has had backups or is on a separate file system, mount it or move it back. For a new "
+            "store, create the directory:",
+            ShellCommand(f"mkdir -p -m 0700 {quote(str(self.root))}"),
+        )
 
     def _raise_unless_missing(self, error: OSError, folder: str) -> None:
         if not isinstance(error, FileNotFoundError | NotADirectoryError):

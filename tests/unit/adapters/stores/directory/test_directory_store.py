@@ -69,6 +69,16 @@ def test_does_not_create_a_missing_root(tmp_path: Path) -> None:
     assert not absent.exists()
 
 
+def test_does_not_advise_creating_a_root_that_has_disappeared(store: DirectoryObjectStore, root: Path) -> None:
+    store.put("v1/prod/manifest.json", b"{}", if_absent=True)
+    root.rename(root.with_name("unmounted"))
+
+    with pytest.raises(StoreMisconfigured) as raised:
+        store.put("v1/prod/other.json", b"{}", if_absent=True)
+
+    assert "mkdir" not in raised.value.next_step
+
+
 def test_put_creates_private_files_and_leaves_no_staging_file(store: DirectoryObjectStore, root: Path) -> None:
     original_umask = os.umask(0)
     try:
