@@ -121,7 +121,8 @@ VALUES = _section(
         # The pod only reads, so os:admin and os:operator are not allowed.
         roles={"type": "array", "minItems": 1, "items": {"enum": ["os:etcd:backup", "os:reader"]}},
     ),
-    env={"type": ["array", "object"]},
+    # The default is null, because Helm warns if a value is a map and its default is a list, or the reverse.
+    env={"type": ["array", "object", "null"]},
     extraEnv={"type": ["array", "object"]},
     envFrom=_LIST,
     extraVolumes=_LIST,

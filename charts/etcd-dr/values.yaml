@@ -113,7 +113,7 @@ talos:
 
 # Additional environment variables, as a map such as {AWS_REGION: eu-central-1} or as a Kubernetes env list (alias:
 # extraEnv).
-env: []
+env: null
 # Secrets and ConfigMaps to load environment variables from, such as [{secretRef: {name: aws}}].
 envFrom: []
 # Additional volumes, for example for a directory store.

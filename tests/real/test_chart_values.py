@@ -178,6 +178,13 @@ def test_environment_values_from_lists_and_maps_become_strings(chart: Chart) -> 
     assert rendered.container["envFrom"] == env_from
 
 
+@pytest.mark.parametrize("env", [{"REGION": "eu"}, [{"name": "REGION", "value": "eu"}], None])
+def test_no_form_of_env_makes_helm_warn(chart: Chart, env: object) -> None:
+    result = chart.template(KUBEADM, {"env": env})
+
+    assert (result.returncode, result.stderr) == (0, "")
+
+
 def test_common_labels_apply_to_all_objects_but_not_to_selectors(chart: Chart) -> None:
     """Selectors are immutable. Pod labels take precedence over common labels."""
     rendered = chart.render(ALL_VALUES, {"commonLabels": {"team": "db", "tier": "x"}, "podLabels": {"tier": "control"}})

@@ -26,7 +26,6 @@ talos:
   roles:
   - os:etcd:backup
 talos.roles: []
-env: []
 envFrom: []
 extraVolumes: []
 extraVolumeMounts: []
