@@ -18,6 +18,8 @@ import pytest
 from grpclib.exceptions import GRPCError
 
 from etcd_dr.adapters.programs import start_child
+from etcd_dr.hints import hint_commands
+from fakes.lost_nodes import FakeNodeApi
 from fakes.polling import poll_until
 from real.peers.local_cluster import EtcdBinaries
 from real.peers.talos import Machine
@@ -242,6 +244,30 @@ def test_rebuilds_from_a_copy_of_the_surviving_member(talos_simulator: StartSimu
         step_values(recovery_plan, "build-data", "bump_revision") for recovery_plan in (plan, harness.plan())
     )
     assert second < 3 * first
+
+
+def test_releases_the_pods_of_lost_machines(
+    talos_simulator: StartSimulator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    simulator = talos_simulator(release="1.15.0")
+    harness = TalosHarness(simulator, tmp_path)
+    _, *lost = simulator.machines
+    harness.save_snapshot()
+    api = FakeNodeApi()
+    for number, machine in enumerate(lost, start=2):
+        simulator.power_off(machine)
+        api.add_node(f"talos-{number}")
+        api.add_pod(f"web-{number}", f"talos-{number}", "ReplicaSet")
+    api.add_pod("db", "talos-2", "StatefulSet")
+    monkeypatch.setattr("etcd_dr.adapters.kubernetes.workloads.open_workload_api", lambda _: api)
+    harness.plan("--assume-lost", "talos-2", "--assume-lost", "talos-3")
+
+    result = harness.run_plan()
+
+    assert result.status == 0, result.err
+    assert api.untouched_pods() == {"db"}
+    tasks = result.document["report"]["afterwards"]
+    assert [hint_commands(task)[0].split()[0] for task in tasks] == ["kubectl", "talosctl", "talosctl"], tasks
 
 
 def test_rebuilds_from_a_survivor_whose_etcd_is_down(talos_simulator: StartSimulator, tmp_path: Path) -> None:

@@ -9,16 +9,23 @@ from dataclasses import replace
 
 import pytest
 
+from builders.command_line import FakeStream
 from builders.planning import PlanningHarness
 from builders.recovery import RecoveryHarness
 from builders.restore_output import PlannerSession, restore_choice, show_successful_run
 from etcd_dr.adapters.context import CancellationSwitch
+from etcd_dr.cli.global_options import GlobalOptions
+from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen
+from etcd_dr.cli.process import Process
+from etcd_dr.cli.recovery.commands import _confirm_resume
 from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.terminal_dialog import TerminalDialog
 from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.recovery.assessment import MemberVerdict
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from etcd_dr.domain.recovery.execution.journal import JournalProgress
+from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.lost_machines import list_lost_machines, machines_to_confirm, power_off_consents
 from etcd_dr.domain.recovery.reporting.pod_release import LostNode
 from etcd_dr.domain.recovery.steps import RemoveMember
@@ -80,18 +87,41 @@ def test_plan_lists_the_lost_machines(planning: PlanningHarness, wiped, lost, me
     assert all(machine.addresses for machine in plan.lost_machines)
 
 
+def test_plan_that_removes_a_lost_member_lists_its_machine(planning: PlanningHarness) -> None:
+    planning.set_member_count(5)
+    planning.wipe("cp4")
+    planning.power_off("cp5")
+    planning.declare_lost("cp5")
+
+    plan = planning.plan()
+
+    assert (plan.method, machines_to_confirm(plan)) == (RecoveryMethod.REPLACE, ["cp5"])
+    terminal = io.StringIO()
+    show_successful_run(plan, Screen(terminal))
+    assert "etcd-dr restore --new-node cp5=ADDRESS" in terminal.getvalue()
+
+
 def test_nothing_is_offered_for_an_etcd_without_kubernetes(planning: PlanningHarness) -> None:
     planning.set_platform("systemd")
-    planning.control_plane.node("cp1").writers = {}
+    planning.plane.node("cp1").writers = {}
     planning.power_off("cp2", "cp3")
     planning.declare_lost("cp2", "cp3")
 
     assert list_lost_machines(planning.plan()) == []
 
 
-def test_machine_that_is_lost_during_the_recovery_is_included(recovery: RecoveryHarness) -> None:
-    assert machines_to_confirm(recovery.plan) == []
-    assert machines_to_confirm(recovery.plan, ["cp3"]) == ["m3"]
+@pytest.mark.parametrize(("lost_before", "confirmed"), [((), ["m3"]), (("cp3",), [])])
+def test_resume_asks_only_about_a_machine_that_has_just_been_declared_lost(
+    recovery: RecoveryHarness, lost_before: tuple[str, ...], confirmed: list[str]
+) -> None:
+    position = RecoveryPosition(recovery.plan, replace(JournalProgress.of(()), lost_nodes=("cp3",)))
+    terminal = FakeStream()
+    process = Process({}, FakeStream("prod\n", is_terminal=True), FakeStream(), terminal, ())
+
+    consents = _confirm_resume(Invocation(GlobalOptions(), process), position, lost_before=lost_before)
+
+    assert consents == power_off_consents(confirmed)
+    assert ("m3 is powered off" in terminal.getvalue()) is bool(confirmed)
 
 
 # The release
@@ -169,10 +199,10 @@ def test_pods_wait_until_kubernetes_has_found_the_node_unreachable(recovery, api
     assert any("delete pods" in task for task in outcome.report.afterwards)
 
 
-def test_outdated_taint_does_not_release_the_volumes_of_a_kubelet_that_reports(recovery, api) -> None:
+def test_outdated_taint_does_not_release_the_pods_of_a_kubelet_that_reports(recovery, api) -> None:
     outcome = recover_without_cp3(recovery, api, is_powered_off=True, on_pause=lambda: api.renew_lease("m3"))
 
-    assert api.untouched_pods() >= STATEFUL
+    assert api.untouched_pods() >= {"web", *STATEFUL}
     assert api.unmounted_nodes == set()
     assert outcome.report.pod_release.nodes[0].is_reporting
 

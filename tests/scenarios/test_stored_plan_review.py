@@ -84,7 +84,7 @@ def decline_resume(position: RecoveryPosition) -> str:
     terminal = FakeStream()
     process = Process({}, FakeStream("no\n", is_terminal=True), FakeStream(), terminal, ())
     with pytest.raises(EtcdDrError, match="nothing was changed"):
-        _confirm_resume(Invocation(GlobalOptions(), process), position)
+        _confirm_resume(Invocation(GlobalOptions(), process), position, lost_before=())
     return terminal.getvalue()
 
 

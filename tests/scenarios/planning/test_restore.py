@@ -530,7 +530,7 @@ def test_does_not_advise_deleting_data_on_nodes_that_were_never_inspected(planni
 
     plan = planning.plan()
 
-    [advice] = [advice for advice in plan.afterwards if "data" in advice]
+    [advice] = [advice for advice in plan.afterwards if "data" in advice and "--new-node" not in advice]
     assert "cp2, cp3" in advice
     assert "still serves another cluster" in advice
     assert "aside" in advice
@@ -546,7 +546,7 @@ def test_follow_up_tasks_name_the_lost_machines(planning: PlanningHarness) -> No
     plan = planning.plan()
 
     mentions = {name: sum(name in advice for advice in plan.afterwards) for name in ALL_MEMBERS}
-    assert mentions == {"cp1": 3, "cp2": 3, "cp3": 0}  # Keep them stopped, delete their Nodes, and replace them.
+    assert mentions == {"cp1": 1, "cp2": 1, "cp3": 0}
 
 
 def test_suggests_the_ssh_nodes_if_no_nodes_are_configured(planning: PlanningHarness) -> None:

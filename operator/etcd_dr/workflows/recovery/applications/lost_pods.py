@@ -3,10 +3,11 @@
 `domain/recovery/lost_machines.py` decides what needs consent. Like the check of the workloads, the release follows the
 recovery and cannot change its outcome.
 
-1. Wait until Kubernetes has tainted each Node as unreachable. Until then, the scheduler would use the Node again.
-2. Evict the pods that Kubernetes would evict five minutes later.
-3. If a machine is confirmed to be powered off, and its kubelet stays silent, delete its pods without waiting for
-   the kubelet, and report its volumes as unmounted. The controller manager then detaches them at once.
+1. Wait until each kubelet has stayed silent, and Kubernetes has tainted its Node as unreachable. Without that taint,
+   the scheduler would use the Node again.
+2. If a machine is confirmed to be powered off, delete its pods without waiting for the kubelet, and report its volumes
+   as unmounted. The controller manager then detaches them at once.
+3. Otherwise, evict only the pods that Kubernetes would evict five minutes later.
 
 The Node is kept, and gets no mark. The `out-of-service` taint would have a similar effect, but nothing removes it, so
 a machine that later joins with the same name could not run pods.
@@ -178,22 +179,18 @@ class _WatchedNode:
     is_powered_off: bool
     heartbeat: str | None = None
     is_reporting: bool = False
-    is_unreachable: bool = False
+    is_down: bool = False
     known: set[str] = field(default_factory=set)
     released: set[str] = field(default_factory=set)
     held: set[str] = field(default_factory=set)
     returned: set[str] = field(default_factory=set)
-
-    @property
-    def is_down(self) -> bool:
-        return self.is_unreachable and not self.is_reporting
 
     def result(self) -> LostNode:
         return LostNode(
             name=self.name,
             is_reporting=self.is_reporting,
             released_pods=len(self.released),
-            held_pods=0 if self.is_reporting else len(self.held),
+            held_pods=len(self.held),
             returned_pods=len(self.returned),
         )
 
@@ -213,16 +210,16 @@ class LostPods:
         problem = ""
         try:
             self._retry(lambda: self._find_nodes(machines, powered_off))
-            self._retry(self._await_unreachable)
-            self._retry(self._evict)
-            self._retry(self._force)
+            self._retry(self._release_pods)
             self._retry(self._find_returned_pods)
-            if undecided := [node.name for node in self._nodes if not (node.is_reporting or node.is_unreachable)]:
-                problem = f"Kubernetes has not marked {', '.join(undecided)} as unreachable"
+            if undecided := [node.name for node in self._nodes if not (node.is_reporting or node.is_down)]:
+                problem = f"{', '.join(undecided)} did not become unreachable in time"
         except (Cancelled, KeyboardInterrupt):
             problem = _SKIPPED
         except KubernetesError as error:
             problem = f"a request to the Kubernetes API failed ({error.context.get('status') or 'no response'})"
+        except Exception as error:  # noqa: BLE001 - the summary of the finished recovery must still be printed
+            problem = f"the release failed ({type(error).__name__})"
         return PodRelease(nodes=tuple(node.result() for node in self._nodes), problem=problem)
 
     def _retry(self, action: Callable[[], None]) -> None:
@@ -243,8 +240,6 @@ class LostPods:
         for node in map(parse_node, self._api.list("nodes")):
             if names := [machine.name for machine in machines if is_node_of(node, machine)]:
                 self._nodes.append(_WatchedNode(node.name, all(name in powered_off for name in names)))
-        for watched in self._nodes:
-            self._observe(watched)
         self._observed_since = self._clock.monotonic()
 
     def _observe(self, node: _WatchedNode) -> StoredObject | None:
@@ -254,14 +249,15 @@ class LostPods:
         if node.heartbeat is None:
             node.heartbeat = heartbeat
         node.is_reporting = node.is_reporting or heartbeat not in ("", node.heartbeat)
-        node.is_unreachable = stored is None or parse_node(stored).is_unreachable
+        is_silent = not node.is_reporting and self._clock.monotonic() - self._observed_since >= _SILENCE_SECONDS
+        node.is_down = is_silent and (stored is None or parse_node(stored).is_unreachable)
         return stored
 
-    def _await_unreachable(self) -> None:
+    def _await_silence(self) -> None:
         for _ in self._timer.attempts():
             for node in self._nodes:
                 self._observe(node)
-            if all(node.is_reporting or node.is_unreachable for node in self._nodes):
+            if all(node.is_reporting or node.is_down for node in self._nodes):
                 return
 
     def _list_movable_pods(self, node: _WatchedNode) -> list[StoredObject]:
@@ -272,31 +268,21 @@ class LostPods:
             if pod.controller is not None and pod.controller.kind not in _PER_NODE_OWNERS and not has_finished(pod)
         ]
 
-    def _evict(self) -> None:
-        for node in (node for node in self._nodes if node.is_down):
+    def _release_pods(self) -> None:
+        self._await_silence()
+        for node in self._nodes:
+            self._observe(node)
+            if not node.is_down:
+                continue
             for pod in self._list_movable_pods(node):
                 node.known.add(pod.uid)
-                if not is_safe_to_evict(pod):
+                if node.is_powered_off:
+                    self._delete(pod, node, is_forced=True)
+                elif not is_safe_to_evict(pod):
                     node.held.add(pod.uid)
                 elif not pod.is_terminating:  # Otherwise, its ReplicaSet has already replaced it.
                     self._delete(pod, node, is_forced=False)
-
-    def _force(self) -> None:
-        nodes = [node for node in self._nodes if node.is_down and node.is_powered_off]
-        while any(node.known and node.is_down for node in nodes):
-            if self._clock.monotonic() - self._observed_since >= _SILENCE_SECONDS:
-                break
-            self._timer.pause()
-            for node in nodes:
-                self._observe(node)
-        for node in nodes:
-            self._observe(node)
-            if not (node.is_down and node.known):
-                continue
-            for pod in self._list_movable_pods(node):
-                if pod.uid in node.known:
-                    self._delete(pod, node, is_forced=True)
-            if (stored := self._observe(node)) is not None and node.is_down:
+            if node.is_powered_off and (stored := self._observe(node)) is not None and node.is_down:
                 self._api.clear_mounted_volumes(stored)
 
     def _delete(self, pod: StoredObject, node: _WatchedNode, *, is_forced: bool) -> None:
