@@ -178,6 +178,8 @@ def test_phone_shows_the_revisions_and_does_not_split_options(browser: Chromium,
         })"""
     )
     assert set(line_counts) == {1}
+    tab.evaluate("getSelection().selectAllChildren(document.querySelector('#vanished .command'))")
+    assert tab.evaluate("getSelection().toString()").startswith("etcd-dr objects restore --cluster prod -n shop --")
 
 
 def test_lost_connection_is_visible_on_a_scrolled_page_and_is_announced_once(browser: Chromium) -> None:

@@ -49,9 +49,7 @@ _COMPARE_HINT = hint(
     "Take a new snapshot, which is compared with the members that respond:", ShellCommand("etcd-dr snapshot save")
 )
 _CONFIGURE_NODES_HINT = hint(
-    "Set up access to the nodes:",
-    ShellCommand("etcd-dr docs set-up-node-access"),
-    "Then repeat the dry run:",
+    "Set up access to the nodes (see `etcd-dr docs set-up-node-access`), then repeat the dry run:",
     ShellCommand("etcd-dr restore --dry-run"),
     "The backup is not affected. To restore it manually, see `etcd-dr docs restore-without-etcd-dr`.",
 )
