@@ -155,6 +155,22 @@ def api(kube_cluster: KubeApiserver) -> Iterator[KubernetesApi]:
         yield api
 
 
+def test_confirmation_uses_the_name_in_the_store_if_the_objects_come_from_etcd(
+    kube_cluster: KubeApiserver, api: KubernetesApi, tmp_path: Path
+) -> None:
+    cli = kube_command_line(kube_cluster, tmp_path)
+    namespace = kube_cluster.make_namespace("named")
+    assert cli("snapshot", "save", "--store", cli.store, "--cluster", "prod", "--no-encryption").status == 0
+    path = f"/api/v1/namespaces/{namespace}/configmaps"
+    api.create(path, {"metadata": {"name": "one"}})
+    api.delete(f"{path}/one")
+
+    result = cli("objects", "restore", "-n", namespace, "--before-deletion", "--store", cli.store, stdin="prod\n")
+
+    assert "Type the cluster name (prod)" in result.err
+    assert result.status == 0, result.err
+
+
 def test_restores_a_deleted_crd_with_its_custom_resources(
     kube_cluster: KubeApiserver, api: KubernetesApi, tmp_path: Path
 ) -> None:
