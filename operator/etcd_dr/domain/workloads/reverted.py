@@ -12,7 +12,7 @@ from etcd_dr.domain.workloads.deletions import has_finalizers
 from etcd_dr.domain.workloads.expected import WORKLOAD_RESOURCES
 from etcd_dr.domain.workloads.impact import EffectCode
 from etcd_dr.domain.workloads.jobs import CRON_JOB_SUSPEND, JOB_SUSPEND
-from etcd_dr.domain.workloads.pods import CONFIG_CHECKSUM, TEMPLATE, has_volumes, images_of, template_of
+from etcd_dr.domain.workloads.pods import CONFIG_CHECKSUM, has_volumes, images_of, template_of
 from etcd_dr.domain.workloads.states import ROUTINE_RESOURCES, ClusterStates, Effect, ObjectName
 from etcd_dr.domain.workloads.volumes import CLAIM_TEMPLATES, REPLICAS
 
@@ -72,11 +72,12 @@ def check_operator(states: ClusterStates) -> Iterator[Effect]:
             yield Effect(EffectCode.OPERATOR_REVERTED, name)
 
 
-def _operator_settings(deployment: StoredObject | None) -> tuple[str, ...]:
-    for template in deployment.body.parts(*TEMPLATE) if deployment is not None else ():
-        if checksum := template.entries(METADATA, ANNOTATIONS).get(CONFIG_CHECKSUM):
-            return checksum, *images_of(template).values()
-    return ()
+def _operator_settings(workload: StoredObject | None) -> tuple[str, ...]:
+    if workload is None:
+        return ()
+    template = template_of(workload)
+    checksum = template.entries(METADATA, ANNOTATIONS).get(CONFIG_CHECKSUM)
+    return (checksum, *images_of(template).values()) if checksum else ()
 
 
 def check_other_objects(states: ClusterStates) -> Iterator[Effect]:
