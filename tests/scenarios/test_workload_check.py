@@ -18,6 +18,7 @@ from etcd_dr.workflows.recovery.applications.check import await_workloads, check
 from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome
 from etcd_dr.workflows.recovery.steps.execution import RecoveryLimits
 from fakes.workload_cluster import FakeWorkloadCluster
+from unit.domain.talos.talos_nodes import assess_nodes, failed_node, node, plan_for
 
 DEADLINE_SECONDS = RecoveryLimits().workloads_deadline
 INTERVAL_SECONDS = 2
@@ -49,6 +50,12 @@ def test_workloads_are_checked_after_an_alarm_although_the_cluster_had_quorum(pl
     planning.cluster.raise_alarm("cp2", "NOSPACE")
 
     assert planning.plan().checks_current_workloads
+
+
+def test_workloads_are_checked_on_talos_although_no_api_server_is_known() -> None:
+    plan = plan_for(assess_nodes(failed_node(1), node(2), node(3)))
+
+    assert (plan.method, plan.checks_current_workloads) == (RecoveryMethod.REBUILD, True)
 
 
 def test_etcd_without_kubernetes_has_no_workloads(planning: PlanningHarness) -> None:
