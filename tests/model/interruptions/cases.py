@@ -15,7 +15,7 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import VerifyClusterStep
 from model.interruptions.events import EVENTS
 from model.interruptions.site import User
-from model.interruptions.situations import SITUATIONS
+from model.interruptions.situations import ALL_SITUATIONS
 from model.interruptions.world import Harm
 
 
@@ -101,9 +101,9 @@ def undisturbed_course(platform: str, situation: str) -> Course:
             points.setdefault(name, Point(name, step.kind, events, harms, is_verified))
 
     with TemporaryDirectory() as directory:
-        site = SITUATIONS[situation].create(platform, Path(directory))
+        site = ALL_SITUATIONS[situation].create(platform, Path(directory))
         user = User("alice", before_entry=record_point)
-        plan = site.plan(user, SITUATIONS[situation].options)
+        plan = site.plan(user, ALL_SITUATIONS[situation].options)
         site.run(user, plan)
     assert len(points) == 2 * len(plan.steps)
     return Course(plan, tuple(points.values()))

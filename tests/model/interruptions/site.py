@@ -14,7 +14,9 @@ from etcd_dr.adapters.journal import DirectoryJournal, LocalWorkDirectories
 from etcd_dr.domain.recovery.assessment import UserDeclaration
 from etcd_dr.domain.recovery.candidate import PlanOptions
 from etcd_dr.domain.recovery.execution.journal import JournalEntry
+from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
+from etcd_dr.domain.recovery.planning.method_choice import NO_CHOICE, recommended_candidate
 from etcd_dr.ports.programs import MemberRestoreRequest
 from etcd_dr.workflows.journal.store import MirroredJournal, StoreJournal
 from etcd_dr.workflows.recovery.execution.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
@@ -107,6 +109,16 @@ class Site(FakeEnvironment, ABC):
         author = PlanAuthor(user.name, "0", self.context)
         plan = plan_recovery(result, propose_recovery(result, options=options), author=author, options=options)
         return preview_workloads(plan, result.assessment, options, self._recovery_ports(user, plan))
+
+    def plan_with_prompts(self, user: User) -> Plan:
+        """Plan as `restore` does in a terminal, for a user who accepts the default method and what it requires."""
+        result = self._assess(user, {self.node_name(machine): UserDeclaration.LOST for machine in self.lost})
+        candidates = propose_recovery(result, options=PlanOptions())
+        method = recommended_candidate(candidates) or next((c for c in candidates if c.is_possible), candidates[0])
+        return self.plan(user, NO_CHOICE.with_required_flags(method).options)
+
+    def current_state(self, user: User) -> CurrentClusterState:
+        return CurrentClusterState.of(self._assess(user, {}).assessment)
 
     def run(self, user: User, plan: Plan) -> RecoveryOutcome:
         ports = self._recovery_ports(user, plan)

@@ -85,3 +85,14 @@ SITUATIONS = {
     "rebuild on new machines": Situation(RecoveryMethod.REBUILD, (None, exchanged, exchanged), platforms=("talos",)),
     "restore on new machines": Situation(RecoveryMethod.RESTORE, (exchanged,) * 3, platforms=("talos",)),
 }
+ALL_SITUATIONS = SITUATIONS | {
+    "start of five": Situation(RecoveryMethod.START, (None, None, stopped, stopped, stopped)),
+    "repair of five": Situation(RecoveryMethod.REPAIR, (full, None, None, None, None)),
+    "replace of five": Situation(RecoveryMethod.REPLACE, (None, None, None, None, damaged)),
+    "rebuild of five": Situation(RecoveryMethod.REBUILD, (None, None, lost, lost, lost)),
+    "rebuild on wiped nodes": Situation(RecoveryMethod.REBUILD, (None, wiped, wiped)),
+    "rebuild of five on wiped nodes": Situation(RecoveryMethod.REBUILD, (None, None, wiped, wiped, wiped)),
+    "restore of five": Situation(RecoveryMethod.RESTORE, (wiped,) * 5),
+    "rollback of five": Situation(RecoveryMethod.RESTORE, (None,) * 5, allow_data_loss=True),
+}
+"""These add the situations that matter only if machines are lost during the recovery (`losses.py`)."""

@@ -123,7 +123,9 @@ def _state_after_abort_page(invocation: Invocation, session: RecoverySession, st
         advice = hint("Whether etcd is back is unknown. Check the cluster:", ShellCommand("etcd-dr status"))
         yield hint_block(invocation.hints.complete(advice), label="")
     else:
-        yield complete_hints(current_status_lines(session.cluster, state.etcd), invocation.hints.complete)
+        yield complete_hints(
+            current_status_lines(session.cluster, state.etcd, is_after_abort=True), invocation.hints.complete
+        )
     if state.is_kubernetes_ready:
         yield "Kubernetes is back: an API server is ready", "good"
 

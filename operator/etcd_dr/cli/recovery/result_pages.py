@@ -267,7 +267,7 @@ def local_copies_page(
         yield from ((f"{format_size(copy.size_bytes):>8}  {copy.path}", "whole") for copy in copies)
 
 
-def current_status_lines(cluster: str, current: CurrentClusterState | None) -> Page:
+def current_status_lines(cluster: str, current: CurrentClusterState | None, *, is_after_abort: bool = False) -> Page:
     if current is None:
         yield f"current status of {cluster}: not checked, because no members or nodes are configured"
         return
@@ -278,7 +278,7 @@ def current_status_lines(cluster: str, current: CurrentClusterState | None) -> P
     )
     yield as_sentence(current.reason)
     if current.next_step:
-        action = "Recover the cluster:" if current.is_down else "Find out why:"
+        action = "Recover the cluster:" if current.is_down or is_after_abort else "Find out why:"
         yield hint_block(hint(action, ShellCommand(current.next_step)))
 
 

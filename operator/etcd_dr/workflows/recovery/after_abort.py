@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import TypeVar
 
 from etcd_dr.domain.recovery.assessment import QuorumStatus
-from etcd_dr.domain.recovery.execution.lost_nodes import has_intact_majority, next_restore_command
+from etcd_dr.domain.recovery.execution.lost_nodes import has_intact_majority, with_next_restore
 from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.steps import FenceWriters, StopEtcd
 from etcd_dr.errors import Cancelled, EtcdDrError
@@ -44,8 +44,8 @@ def observe_after_abort(session: RecoverySession, outcome: RecoveryOutcome, port
         )
     except EtcdDrError:
         return StateAfterAbort()
-    if etcd is not None and (etcd.is_down or (lost and not etcd.is_healthy)):
-        etcd = replace(etcd, next_step=next_restore_command(plan, lost))
+    if etcd is not None:
+        etcd = with_next_restore(etcd, plan, lost)
     has_quorum = etcd is not None and etcd.quorum is QuorumStatus.HELD
     seconds = _KUBERNETES_WAIT_SECONDS if has_quorum and any(isinstance(s, FenceWriters) for s in undone) else 0.0
     absent = {*lost, *plan.statements, *plan.new_machines}

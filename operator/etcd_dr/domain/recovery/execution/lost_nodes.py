@@ -9,6 +9,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence, Set
+from dataclasses import replace
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -18,6 +19,7 @@ from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus, User
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.execution.journal import JournalProgress, RecoveryState
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
+from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.plan import MemberFact, Plan, PlanFacts
 from etcd_dr.domain.text import singular_or_plural
 from etcd_dr.errors import UsageError
@@ -27,6 +29,7 @@ _UNINSPECTED = (MemberVerdict.UNKNOWN, MemberVerdict.SAID_INTACT, MemberVerdict.
 _WITH_INTACT_DATA = (MemberVerdict.ANSWERS, MemberVerdict.DOWN)
 _NODE_LISTS = ("nodes", "others", "via")
 """The fields in which steps list the nodes that they wait for, check or send their requests to."""
+_NODE_MAPS = ("node_bytes_needed", "peer_addresses")
 
 
 def node_of(member: MemberFact) -> str:
@@ -86,6 +89,9 @@ def find_resume_obstacle(position: RecoveryPosition, lost: Collection[str], curr
     pending = position.pending
     if any(isinstance(step, steps.FetchSurvivor) and {step.node, step.wal_node} & {*lost} for step in pending):
         return "the data for the new cluster has not been copied from there yet"
+    installing = {step.node for step in plan.steps if step.installed_member}
+    if installing and installing <= {*lost} and not position.is_verified and not current.has_quorum:
+        return "the new cluster was to start there"
     if plan.expected is not None and any(_forms_cluster(step) for step in pending):
         remaining = [member for member in plan.expected.members if member.node not in lost]
         if len(remaining) < quorum_size(len(plan.expected.members)):
@@ -112,12 +118,17 @@ def _changes_members(step: steps.PlanStep) -> bool:
     )
 
 
-def recover_command(verb: str, position: RecoveryPosition, lost: Sequence[str] = ()) -> ShellCommand:
-    """Return the `resume` or `abort` command. The nodes that the journal already lists as lost need no option."""
-    undeclared = [node for node in lost if node not in position.progress.lost_nodes]
-    return ShellCommand(
-        f"etcd-dr recover {verb} {position.plan.recovery_id}{format_flags({'--assume-lost': undeclared})}"
-    )
+def resume_command(position: RecoveryPosition, lost: Sequence[str]) -> ShellCommand:
+    return ShellCommand(f"etcd-dr recover resume {position.plan.recovery_id}{_lost_flags(position, lost)}")
+
+
+def abort_command(position: RecoveryPosition, lost: Sequence[str]) -> ShellCommand:
+    return ShellCommand(f"etcd-dr recover abort {position.plan.recovery_id}{_lost_flags(position, lost)}")
+
+
+def _lost_flags(position: RecoveryPosition, lost: Sequence[str]) -> str:
+    """The nodes that the journal already lists as lost need no option."""
+    return format_flags({"--assume-lost": [node for node in lost if node not in position.progress.lost_nodes]})
 
 
 def lost_nodes_hint(position: RecoveryPosition, silent: Sequence[str], current: PlanFacts) -> str:
@@ -126,23 +137,28 @@ def lost_nodes_hint(position: RecoveryPosition, silent: Sequence[str], current: 
     condition = (
         f"If {', '.join(silent)} {singular_or_plural(len(silent), 'is', 'are')} permanently lost or switched off"
     )
-    abort = recover_command("abort", position, lost)
+    abort = abort_command(position, lost)
     if position.progress.state is RecoveryState.ABORTING:
         return hint(f"{condition}, complete the abort on the other nodes:", abort)
     if obstacle := find_resume_obstacle(position, lost, current):
         return hint(f"{condition}, the recovery cannot continue, because {obstacle}. End it:", abort)
     return hint(
         f"{condition}, continue the recovery on the other nodes:",
-        recover_command("resume", position, lost),
+        resume_command(position, lost),
         "To undo the recovery on the other nodes instead, run:",
         abort,
     )
 
 
-def next_restore_command(plan: Plan, lost: Sequence[str]) -> str:
-    """Return the command that plans a new recovery with all declarations of an aborted one."""
+def with_next_restore(state: CurrentClusterState, plan: Plan, lost: Sequence[str]) -> CurrentClusterState:
+    """Unless the cluster is healthy after an abort, suggest a new recovery with all declarations of the aborted one.
+
+    That command also leads on if the quorum is unknown, because it asks about the members that do not respond.
+    """
+    if state.is_healthy:
+        return state
     planned = (name for name, declaration in plan.statements.items() if declaration is UserDeclaration.LOST)
-    return f"etcd-dr restore{format_flags({'--assume-lost': [*planned, *lost]})}"
+    return replace(state, next_step=f"etcd-dr restore{format_flags({'--assume-lost': [*planned, *lost]})}")
 
 
 def describe_lost_nodes(lost: Sequence[str]) -> str:
@@ -155,7 +171,8 @@ def describe_lost_nodes(lost: Sequence[str]) -> str:
 def without_nodes(plan: Plan, progress: JournalProgress, lost: Collection[str]) -> Plan:
     """Return the plan for the other nodes. It has another digest, and is never stored.
 
-    The steps that have started on a lost node stay in the plan, because their effects may come back with the node.
+    A few steps stay in the plan if they have started on a lost node. The data from that node is still the source. If
+    the node has the new data, that data must not be built again, because the node may return with it.
     """
     if not lost:
         return plan
@@ -163,7 +180,8 @@ def without_nodes(plan: Plan, progress: JournalProgress, lost: Collection[str]) 
     remaining = []
     for step in plan.steps:
         if step.node in lost:
-            remaining += [step] if step.id in progress.started_steps else []
+            if step.id in progress.started_steps and (_forms_cluster(step) or isinstance(step, steps.FetchSurvivor)):
+                remaining.append(step)
         elif not (isinstance(step, steps.DefragmentMember) and step.endpoint in endpoints):
             update = _narrow_fields(step, plan, lost, endpoints)
             if update.get("nodes") != () or (step.id in progress.started_steps and step.undo):
@@ -172,11 +190,14 @@ def without_nodes(plan: Plan, progress: JournalProgress, lost: Collection[str]) 
 
 
 def _narrow_fields(step: steps.PlanStep, plan: Plan, lost: Collection[str], endpoints: Set[str]) -> dict[str, Any]:
-    fields = dict(step)
+    fields = dict(iter(step))
     update: dict[str, Any] = {}
     for name in (*_NODE_LISTS, "endpoints"):
         if isinstance(values := fields.get(name), tuple) and values:
             update[name] = tuple(value for value in values if value not in lost and value not in endpoints)
+    for name in _NODE_MAPS:
+        if name in fields:
+            update[name] = {node: value for node, value in fields[name].items() if node not in lost}
     if isinstance(fields.get("via"), str) and fields["via"] in lost:
         update["via"] = next(iter(update["nodes"]), "")
     members = [*plan.facts.members, *(plan.expected.members if plan.expected is not None else ())]
@@ -187,8 +208,6 @@ def _narrow_fields(step: steps.PlanStep, plan: Plan, lost: Collection[str], endp
         case steps.AwaitCluster():
             update["member_ids"] = {name: value for name, value in step.member_ids.items() if name not in names}
             update["may_be_absent"] += tuple(value for name, value in step.member_ids.items() if name in names)
-        case steps.Preflight():
-            update["node_bytes_needed"] = {n: size for n, size in step.node_bytes_needed.items() if n not in lost}
         case steps.RemoveAddresses() if step.endpoint in endpoints:
             update["endpoint"] = next((e for e in _listed_endpoints(plan) if e not in endpoints), step.endpoint)
         case steps.ProtectWorkloads():
@@ -199,7 +218,7 @@ def _narrow_fields(step: steps.PlanStep, plan: Plan, lost: Collection[str], endp
 
 
 def _listed_endpoints(plan: Plan) -> list[str]:
-    return [endpoint for step in plan.steps for endpoint in dict(step).get("endpoints", ())]
+    return [endpoint for step in plan.steps for endpoint in dict(iter(step)).get("endpoints", ())]
 
 
 def find_endpoints(plan: Plan, nodes: Collection[str]) -> set[str]:

@@ -73,6 +73,9 @@ def build_member_table(inputs: AssessmentInput, view: ClusterView, *, cluster_id
         source = f"the manifest of snapshot {manifest.id}" if manifest else "the etcd settings on the nodes"
     newest = _newest_database(inputs, view, cluster_id)
     is_newest = manifest is None or (newest is not None and newest.revision >= manifest.database.revision)
+    if newest is not None and {m.peer_urls for m in newest.members} == {m.peer_urls for m in members}:
+        # A snapshot of an aborted recovery has a higher revision and the same machines, but other member IDs.
+        is_newest |= {member.id for member in members}.isdisjoint(member.id for member in newest.members)
     if view.members is None and newest is not None and newest.members and is_newest:
         # Up to etcd 3.5.19, the database still lists a promoted member as a learner (etcd-io/etcd#19557). Without the
         # Raft configuration, the learner flag can be trusted only for a member that has never started.

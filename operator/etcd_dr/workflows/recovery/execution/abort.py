@@ -20,14 +20,16 @@ from etcd_dr.domain.cluster import format_etcd_id, quorum_size
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.assessment import MemberVerdict
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, RecoveryState, StepFacts, names_in
 from etcd_dr.domain.recovery.execution.lost_nodes import (
+    abort_command,
     find_resume_obstacle,
     has_intact_majority,
     lost_nodes_hint,
     may_be_serving,
-    recover_command,
+    resume_command,
     without_nodes,
 )
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
@@ -118,6 +120,8 @@ def check_abort(execution: RecoveryExecution, read_facts: ReadPlanFacts, assume_
     position = execution.position
     to_undo = [step for step in find_steps_to_undo(execution) if step.node not in lost]
     needed = {node for step in to_undo if not step.can_become_stale for node in step.affected_nodes}
+    if position.plan.expected is None and any(map(_adds_voter, to_undo)):  # Its removal must not cost the quorum.
+        needed |= {m.node for m in position.plan.facts.members if m.verdict == MemberVerdict.ANSWERS} - {*lost}
     reports = inspect_nodes(needed, execution.ports)
     unreachable = _find_unreachable(reports, position)
     data = data_by_node(reports)
@@ -178,6 +182,14 @@ def _find_lost_nodes(execution: RecoveryExecution, observe: ReadPlanFacts, names
     return list(dict.fromkeys([*(node for node in earlier if node in silent), *declared]))
 
 
+def _starts_member(step: PlanStep) -> bool:
+    return isinstance(step, steps.StartEtcd) or _adds_voter(step)
+
+
+def _adds_voter(step: PlanStep) -> bool:
+    return isinstance(step, steps.PromoteLearner) or bool(step.joining_peer_urls)
+
+
 def _find_unreachable(reports: Mapping[str, NodeReport | NodeError], position: RecoveryPosition) -> dict[str, str]:
     """Return the cause for each node that cannot be changed. A pod on a dead machine has a report, but no data."""
     plan = position.plan
@@ -212,7 +224,7 @@ def _can_start_without(
     absent: Sequence[str], empty: Sequence[str], position: RecoveryPosition, observe: ReadPlanFacts
 ) -> bool:
     """Return whether undoing the other nodes stops no working cluster, and brings back the only one that can serve."""
-    if position.disruption < Disruption.REPLACE and not position.has_started_etcd:
+    if position.disruption < Disruption.REPLACE and not any(map(_starts_member, position.started)):
         return True
     expected = position.plan.expected
     if expected is None or not has_intact_majority(position.plan.facts, without=[*absent, *empty]):
@@ -261,7 +273,7 @@ def _raise_if_resumable(reason: str, execution: RecoveryExecution, lost: Sequenc
         subject=f"recovery {execution.recovery_id}",
         next_step=hint(
             "Nothing was changed. Finish the recovery instead:",
-            recover_command("resume", position, lost),
+            resume_command(position, lost),
             "If you do not want its result, go back afterward:",
             ShellCommand("etcd-dr recover undo"),
         ),
@@ -295,7 +307,7 @@ def _unreachable_error(
             "Nothing was changed." if is_refused else "The steps on the other nodes were undone.",
             lost_nodes_hint(position, silent, current),
             "Otherwise, restore access to the nodes, and abort again:",
-            recover_command("abort", position, lost),
+            abort_command(position, lost),
         ),
         context={"node": next(iter(causes)), "error_code": NodeUnreachable.code},
     )

@@ -54,7 +54,7 @@ from etcd_dr.errors import (
     StoreError,
     UsageError,
 )
-from etcd_dr.hints import ShellCommand, format_flags, hint
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import ControlPlane, SchedulingBlocker
 from etcd_dr.ports.files import JournalStore
 from etcd_dr.workflows.defragmentation_record import await_defragmentation
@@ -159,7 +159,9 @@ def resume_recovery(
         if state.is_terminal:
             return run.finalize()
         if state is RecoveryState.ABORTING:
-            raise _already_started_error(recovery_id, state, assume_lost)
+            error = _already_started_error(recovery_id, state)
+            error.next_step = hint(advise_on_silent_nodes(run.execution, read_facts), error.next_step)
+            raise error
         done = run.execution.recorder.progress.done
         check_platform_supports([step for step in plan.steps if step.id not in done], ports)
         if state is RecoveryState.NEW:  # If a node has been lost, the plan is stale, and a new one is better.
@@ -296,8 +298,7 @@ def _can_abort_without_consent(execution: RecoveryExecution) -> bool:
     return all(step.can_become_stale or step.disruption is Disruption.STOP for step in find_steps_to_undo(execution))
 
 
-def _already_started_error(recovery_id: str, state: RecoveryState, lost: Sequence[str] = ()) -> UsageError:
-    lost_flags = format_flags({"--assume-lost": list(lost)})
+def _already_started_error(recovery_id: str, state: RecoveryState) -> UsageError:
     status = ShellCommand(f"etcd-dr recover status {recovery_id}")
     new_plan = hint(
         "A plan can run only once. To recover again, create a new plan:", ShellCommand("etcd-dr recover plan")
@@ -307,7 +308,7 @@ def _already_started_error(recovery_id: str, state: RecoveryState, lost: Sequenc
         RecoveryState.ABORTED: ("the recovery was aborted", new_plan),
         RecoveryState.ABORTING: (
             "the recovery is being aborted",
-            hint("Complete the abort:", ShellCommand(f"etcd-dr recover abort {recovery_id}{lost_flags}")),
+            hint("Complete the abort:", ShellCommand(f"etcd-dr recover abort {recovery_id}")),
         ),
     }
     resume = hint("To resume the recovery, run:", ShellCommand(f"etcd-dr recover resume {recovery_id}"))

@@ -9,12 +9,12 @@ from etcd_dr.concurrency import run_all
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.execution.lost_nodes import (
+    abort_command,
     find_resume_obstacle,
     find_silent_members,
     is_silent,
     lost_nodes_hint,
     node_of,
-    recover_command,
     resolve_node_names,
 )
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
@@ -80,7 +80,7 @@ def check_resume(
         raise RecoveryError(
             f"cannot continue without {', '.join(lost)}, because {obstacle}",
             subject=f"recovery {position.plan.recovery_id}",
-            next_step=hint("Nothing was changed. End the recovery:", recover_command("abort", position, lost)),
+            next_step=hint("Nothing was changed. End the recovery:", abort_command(position, lost)),
         )
     return lost
 
