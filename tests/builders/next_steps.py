@@ -17,6 +17,7 @@ TWO_EXPLANATIONS = {
     "cluster.mismatch": 2,
     "data.mass_deletion": 5,
     "data.older_than_snapshot": 2,
+    "members.fewer": 2,
     "signature.missing": 2,
     "statefulset.held": 2,
     "store.marker_damaged": 3,

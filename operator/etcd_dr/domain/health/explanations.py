@@ -106,12 +106,7 @@ EXPLANATIONS = (
         ("quorum.no_tolerance",),
         only_if=_has_inactive_voter,
     ),
-    Explanation(
-        ("members.fewer",),
-        Scope.CLUSTER,
-        ("quorum.no_tolerance", "quorum.even_voters"),
-        only_if=lambda finding: finding.code == "quorum.even_voters" or not _has_inactive_voter(finding),
-    ),
+    Explanation(("members.fewer",), Scope.CLUSTER, ("quorum.even_voters",)),
     Explanation(("statefulset.missing",), Scope.CLUSTER, _UNREACHABLE, only_if=_has_no_diagnosis),
     Explanation(("access.local_fault", "statefulset.missing"), Scope.CLUSTER, ("quorum.unknown",)),
     # Separate clusters
@@ -154,10 +149,10 @@ RESCUE_CODES = frozenset(
     {
         *("data.damaged", "data.missing", "data.older_than_snapshot", "data.left_behind", "data.copy_found"),
         *("host.address_lost", "statefulset.began_anew", "statefulset.claim_deleted"),
-        *("cluster.several_ids", "etcd.views_differ"),
+        *("cluster.several_ids", "etcd.views_differ", "members.fewer"),
     }
 )
-"""Codes whose hints can save data or end an outage, but only if the user sees every step."""
+"""Codes whose hints can save data, end an outage or settle a choice, but only if the user sees every step."""
 
 ADVICE_CODES = frozenset(
     {

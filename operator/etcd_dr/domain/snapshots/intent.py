@@ -23,6 +23,7 @@ class OperatorSettings(StoredRecord):
     at: _Time
     """When the operator last took a snapshot."""
     cron: str | None = None
+    """The snapshot schedule, which `time_zone` and `jitter_seconds` complete."""
     time_zone: str = "UTC"
     jitter_seconds: float = 0
     rpo_seconds: float | None = None
@@ -38,5 +39,6 @@ class IntendedSize(StoredRecord):
     """The number of voting members that the cluster should have."""
 
     voters: PositiveInt
+    """The largest odd number of voting members since a user last accepted the size."""
     below_since: _Time | None = None
     """The time of the first snapshot of the current period with fewer voting members, or None if none are missing."""

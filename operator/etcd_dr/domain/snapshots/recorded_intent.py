@@ -13,7 +13,8 @@ from etcd_dr.domain.snapshots.intent import IntendedSize, OperatorSettings
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
-_SEARCHED_SNAPSHOTS = 20
+_SEARCHED_SNAPSHOTS = 5
+"""How many of the newest manifests are read. Only earlier releases and disaster copies omit the records."""
 _BASELINE_PERIOD = timedelta(days=30)
 """How far back the member lists count in a store whose snapshots do not record the intended size."""
 _OPERATOR_EXPIRY = timedelta(days=35)

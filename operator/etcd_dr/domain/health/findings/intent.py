@@ -102,7 +102,6 @@ def absent_operator(facts: SnapshotFacts, now: datetime) -> Iterator[RuleMatch]:
             f"{format_timestamp(slot)}",
             "Check that the operator's pod or service is running, and read its log. See `etcd-dr docs "
             "runbooks/operator`.",
-            evidence={"store": facts.store},
         )
 
 
