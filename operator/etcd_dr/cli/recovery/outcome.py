@@ -33,6 +33,7 @@ from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.reporting.report import with_safety_copies
 from etcd_dr.domain.recovery.undo import undo_command
 from etcd_dr.domain.text import format_duration
+from etcd_dr.domain.workloads.uptime import MAX_UPTIME_WAIT_SECONDS
 from etcd_dr.errors import NoUsableMember
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.recovery import recoveries_dir
@@ -146,7 +147,7 @@ def with_workloads(invocation: Invocation, outcome: RecoveryOutcome) -> Recovery
     ports = outcome.ports
     if ports is None or not has_workloads(outcome):
         return outcome
-    limit = format_duration(ports.limits.workloads_deadline)
+    limit = format_duration(ports.limits.workloads_deadline + MAX_UPTIME_WAIT_SECONDS)
     wait = partial(await_workloads, outcome, kubeconfig=user_kubeconfig(invocation))
     return _run_skippable(invocation, outcome, f"Waiting for the workloads, for up to {limit}.", wait)
 
