@@ -21,6 +21,7 @@ from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.adapters.kubernetes.objects import KubernetesObjects
+from etcd_dr.cli.invocation import Invocation
 from etcd_dr.domain.objects.blockers import diagnose_stuck_deletion
 from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome, ObjectRestoreResult, PlannedObject
 from etcd_dr.domain.objects.rules import RestoreApproval
@@ -155,17 +156,22 @@ def api(kube_cluster: KubeApiserver) -> Iterator[KubernetesApi]:
         yield api
 
 
-def test_confirmation_uses_the_name_in_the_store_if_the_objects_come_from_etcd(
-    kube_cluster: KubeApiserver, api: KubernetesApi, tmp_path: Path
+@pytest.mark.parametrize("has_store", [True, False])
+def test_confirmation_uses_the_name_in_the_store_or_the_release_if_the_objects_come_from_etcd(
+    kube_cluster: KubeApiserver, api: KubernetesApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_store: bool
 ) -> None:
     cli = kube_command_line(kube_cluster, tmp_path)
-    namespace = kube_cluster.make_namespace("named")
-    assert cli("snapshot", "save", "--store", cli.store, "--cluster", "prod", "--no-encryption").status == 0
+    namespace = kube_cluster.make_namespace("named-by-store" if has_store else "named-by-release")
+    store = ["--store", cli.store] if has_store else []
+    if has_store:
+        assert cli("snapshot", "save", *store, "--cluster", "prod", "--no-encryption").status == 0
+    else:
+        monkeypatch.setattr(Invocation, "installed_cluster_name", lambda _: "prod")
     path = f"/api/v1/namespaces/{namespace}/configmaps"
     api.create(path, {"metadata": {"name": "one"}})
     api.delete(f"{path}/one")
 
-    result = cli("objects", "restore", "-n", namespace, "--before-deletion", "--store", cli.store, stdin="prod\n")
+    result = cli("objects", "restore", "-n", namespace, "--before-deletion", *store, stdin="prod\n")
 
     assert "Type the cluster name (prod)" in result.err
     assert result.status == 0, result.err

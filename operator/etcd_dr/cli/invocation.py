@@ -268,9 +268,24 @@ class Invocation:
         self.config()
         return self._cache.release_error
 
-    def _find_release(self, overrides: Config | None) -> None:
+    def installed_cluster_name(self) -> str | None:
+        """Return the name that `status` would take from the installed release, for a command that needs no store."""
+        if (kubeconfig := self._release_kubeconfig()) is None:
+            return None
+        try:
+            release = find_installed_release(kubeconfig, "status", self.options, self.environment, None)
+        except ConfigError:
+            return None
+        return release.settings.cluster.name if release is not None else None
+
+    def _release_kubeconfig(self) -> Path | None:
         kubeconfig = self.process.admin_kubeconfig
         if kubeconfig is None or self.has_file_argument or self.config_file or not is_node_kubeconfig(kubeconfig):
+            return None
+        return kubeconfig
+
+    def _find_release(self, overrides: Config | None) -> None:
+        if (kubeconfig := self._release_kubeconfig()) is None:
             return
         try:
             release = find_installed_release(kubeconfig, self.command_name, self.options, self.environment, overrides)
