@@ -12,13 +12,15 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from builders.workloads import DELETING, SYSTEM_NAMESPACES, claim, entry, key_of, make, volume, workload
 from etcd_dr.adapters.nodes.node import ShellNode
 from etcd_dr.domain.recovery.steps import PlaceData, PlanStep, TakeSnapshot
-from etcd_dr.errors import NodeError, NodeUnreachable
+from etcd_dr.errors import NodeError, NodeUnreachable, RecoveryNotVouched
+from etcd_dr.hints import hint_commands
 from etcd_dr.workflows.recovery.steps.handlers import step_handlers
-from fakes.polling import eventually
 from real.local_nodes import LocalNodes
 from real.operator_process import OperatorUnderTest
 from real.peers.local_cluster import LocalCluster
@@ -48,7 +50,7 @@ class Site(LocalNodes):
 
     def prepare(self, *documents: dict) -> Site:
         self.put(*SYSTEM_NAMESPACES, OLD_DEPLOYMENT, *documents)
-        self.snapshot = self.succeed("snapshot", "save", "-o", "json").document["id"]
+        self.snapshot = self.save()
         self.put(NEW_DEPLOYMENT, NEWER)
         return self
 
@@ -64,12 +66,15 @@ class Site(LocalNodes):
         return next((json.loads(b64decode(kv["value"])) for kv in self.call("range", document).get("kvs", ())), None)
 
     def has(self, *documents: dict) -> list[bool]:
-        return [self.get(document) == document for document in documents]
+        return [self.get(document) == json.loads(entry(document)[1]) for document in documents]
 
     def succeed(self, *args: object):
         result = self.cli(*args)
         assert result.status == 0, result.err
         return result
+
+    def save(self, *flags: object) -> str:
+        return re.findall(r"\d{8}T\d{6}Z-[0-9a-f]+", self.succeed("snapshot", "save", *flags).out)[0]
 
     def roll_back(self, *flags: object) -> dict:
         return self.succeed("restore", self.snapshot, *CONFIRMED, *flags, "-o", "json").document
@@ -179,8 +184,8 @@ def test_undo_needs_consent_and_its_dry_run_changes_nothing(site: Site, rollback
     assert site.has(OLD_DEPLOYMENT) == [True]
 
     with site.spawn("recover", "undo") as terminal:
-        terminal.answer("Continue with --allow-data-loss", "yes")
         terminal.sendline(terminal.confirmation())
+        assert "undo recovery" in terminal.before
         assert "2 replicas to 0" in flat(terminal.before)
         assert terminal.status_after("recovered and verified") == 0
     assert site.has(LAST) == [True]
@@ -214,7 +219,8 @@ def test_another_machine_reads_the_old_data_from_the_nodes(
 
 def test_restore_from_a_file_is_undone_without_a_store(site: Site, tmp_path: Path) -> None:
     site.succeed("snapshot", "download", site.snapshot, "--to", tmp_path / "old.db")
-    del site.document["stores"], site.document["clusters"][0]["store"]
+    shutil.rmtree(tmp_path / "store")
+    site.document["encryption"] = {"enabled": True}  # A restore does not use an empty store that has no recipient.
     site.write()
     restored = site.succeed("restore", tmp_path / "old.db", *CONFIRMED, "-o", "json").document
 
@@ -228,7 +234,7 @@ def test_restore_without_quorum_is_undone_from_the_member_with_the_most_writes(
 ) -> None:
     site = Site(fresh_cluster(size=3), tmp_path).prepare()
     site.stop("m1")
-    with site.cluster.gateway(site.cluster.member("m2")) as gateway:
+    with site.cluster.member("m2").gateway() as gateway:
         gateway.put_with_retries(*entry(LAST))
     for name in ("m2", "m3"):
         site.cluster.member(name).kill()
@@ -247,7 +253,7 @@ def test_encrypted_copy_on_this_machine_replaces_deleted_old_data(
     key = tmp_path / "etcd-dr.key"
     site.document["encryption"] = {"recipients": [site.succeed("config", "keygen", "--to", key).out.strip()]}
     site.write()
-    site.snapshot = site.succeed("snapshot", "save", "--identity", key, "-o", "json").document["id"]
+    site.snapshot = site.save("--identity", key)
     after_step(TakeSnapshot, lambda: site.put(LAST))
     rollback = site.roll_back("--identity", key)
     site.delete_old_data(rollback)
@@ -279,6 +285,22 @@ def test_unreadable_old_data_stops_an_unattended_undo(
     assert site.has(NEWER) == [False]
     assert site.undo("--ignore-check", "undo.incomplete").status == 0
     assert site.has(NEWER, LAST) == [True, False]
+
+
+def test_unsigned_journal_from_the_store_is_used_only_if_the_user_trusts_it(site: Site, tmp_path: Path) -> None:
+    recovery_id = site.roll_back()["recovery_id"]
+    site.move_to_another_machine()
+    signer = tmp_path / "signer.pub"
+    signer.write_bytes(Ed25519PrivateKey.generate().public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH))
+
+    refused = site.undo("--signer", signer, "-o", "json")
+
+    assert refused.error["code"] == RecoveryNotVouched.code
+    assert site.has(NEWER) == [False]
+    [command] = hint_commands(refused.error["next_step"])
+    assert f"--trust-unsigned {recovery_id}" in command
+    site.run_printed(command)
+    assert site.has(NEWER) == [True]
 
 
 def test_reports_that_the_data_is_gone(site: Site) -> None:
@@ -364,8 +386,24 @@ def test_change_log_has_the_last_writes_and_continues_after_the_undo(
 
     def put_and_record(document: dict) -> None:
         revision = site.put(document)
-        download = ("snapshot", "download", "--revision", revision, "--to", tmp_path / f"{revision}.db", "--force")
-        eventually(lambda: (result := site.cli(*download)).status == 0 and "warning" not in result.err)
+        download = (
+            "snapshot",
+            "download",
+            "--revision",
+            revision,
+            "--to",
+            tmp_path / "x.db",
+            "--overwrite",
+            "-o",
+            "json",
+        )
+        recorder.wait_for(
+            lambda: (
+                (result := site.cli(*download)).status == 0
+                and (result.document["moment"] or {}).get("revision") == revision
+            ),
+            f"revision {revision} in the change log",
+        )
 
     try:
         put_and_record(NEWER)
@@ -386,9 +424,9 @@ def test_change_log_has_the_last_writes_and_continues_after_the_undo(
 def test_files_that_the_recovery_replaced_are_restored(site: Site, tmp_path: Path) -> None:
     file = tmp_path / "sa.key"
     file.write_text("old")
-    site.document["clusters"][0]["control_plane_files"] = {"node_files": [str(file)]}
+    site.document["clusters"][0]["control_plane_files"] = {"node_files": [str(file)], "allow_unencrypted": True}
     site.write()
-    site.snapshot = site.succeed("snapshot", "save", "-o", "json").document["id"]
+    site.snapshot = site.save()
     file.write_text("new")
     site.put(LAST)
     rollback = site.roll_back("--restore-file", file, "--no-store-writes")

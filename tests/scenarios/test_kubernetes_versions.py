@@ -145,8 +145,9 @@ class TestUndo:
     def test_installs_the_newer_version_again(self, recovery: RecoveryHarness, flags: dict) -> None:
         save(recovery, cluster_objects(all_at(NEW)))
         install(recovery, all_at(OLD))
+        source = recovery.snapshot.manifest.source.replace(etcd_version="3.6.5")
 
-        plan = plan_restore(recovery, **flags)
+        plan = plan_restore(recovery, catalog=catalog_of(with_manifest(recovery.snapshot, source=source)), **flags)
 
         assert {step.node: step.version for step in plan.steps if isinstance(step, SwitchManifests)} == all_at(NEW)
         assert failed_checks(plan) == []

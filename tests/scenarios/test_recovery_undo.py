@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from builders.recovery import NODES, RecoveryHarness
@@ -19,7 +21,8 @@ def give_data(recovery: RecoveryHarness, **leads: int) -> None:
     for name, lead in leads.items():
         recovery.keep_data_of(name)
         revision = recovery.database.revision + lead
-        recovery.control_plane.node(name).data.revision = revision
+        node = recovery.control_plane.node(name)
+        node.data = replace(node.data, revision=revision)
         recovery.revisions_by_node[name] = revision
 
 

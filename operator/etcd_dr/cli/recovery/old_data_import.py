@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -15,6 +15,7 @@ from etcd_dr.cli.recovery.backup_source import discard_unused_stores, store_dire
 from etcd_dr.domain.external_backups.key_directory import BackupKeys
 from etcd_dr.domain.recovery.checks.disk_budget import MARGIN_BYTES
 from etcd_dr.domain.snapshots.control_plane_files import ControlPlaneFile
+from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.ports.control_plane import Write
 from etcd_dr.wiring.temporary_store import import_toolset, open_temporary_archive
 from etcd_dr.workflows.external_backups.import_file import ImportRequest
@@ -54,7 +55,7 @@ class TemporaryOldData:
                 export(write)
             yield path
 
-    def add(self, path: Path, files: Sequence[ControlPlaneFile]) -> ImportedBackup:
+    def add(self, path: Path, files: Sequence[ControlPlaneFile], peers: Mapping[int, WalPosition]) -> ImportedBackup:
         session = self.session
         request = ImportRequest(session.author, taken_at=self.taken_at)
         with ExitStack() as unless_imported, ExitStack() as afterward:
@@ -62,7 +63,7 @@ class TemporaryOldData:
             archive = open_temporary_archive(directory, session.cluster, session.context, afterward)
             tools = import_toolset(session.target, archive, self.invocation.environment)
             keys = BackupKeys("", tuple(files))
-            imported = import_temporarily(path, request, dependencies=tools, keys=keys)
+            imported = import_temporarily(path, request, dependencies=tools, keys=keys, peers=peers)
             self._stores[imported.snapshot.summary.id] = (
                 directory,
                 self.cleanup.enter_context(unless_imported.pop_all()),

@@ -430,7 +430,10 @@ def loss_block(loss: Loss) -> HintBlock:
 
 
 def plan_summary_lines(plan: Plan) -> list[PageElement]:
-    return [(method_title(plan.chosen), "strong"), loss_block(plan.chosen.loss)]
+    title = method_title(plan.chosen)
+    if plan.undo is not None:
+        title = f"undo recovery {plan.undo.recovery_id}: {title}"
+    return [(title, "strong"), loss_block(plan.chosen.loss)]
 
 
 def plan_page(

@@ -105,7 +105,7 @@ def require_confirmation(invocation: Invocation, options: RestoreOptions, *, has
 
 
 def open_restore_session(
-    invocation: Invocation, options: RestoreOptions, *, backup: str | None = None
+    invocation: Invocation, options: RestoreOptions, *, backup: str | None = None, is_store_optional: bool = False
 ) -> AbstractContextManager[RecoverySession]:
     return open_session(
         invocation,
@@ -117,6 +117,7 @@ def open_restore_session(
         new_nodes=options.new_node,
         is_unattended=options.yes,
         backup=backup,
+        is_store_optional=is_store_optional,
         lost=() if options.dry_run else _declared_lost(options),  # A dry run has no later probe to rely on.
     )
 

@@ -81,6 +81,7 @@ def open_session(
     lost: Collection[str] = (),
     is_unattended: bool = False,
     backup: str | None = None,
+    is_store_optional: bool = False,
     find_plan: Callable[[RecoverySession], Plan | None] = lambda _: None,
 ) -> Iterator[RecoverySession]:
     """Open the configured store and control plane, and yield a recovery session.
@@ -93,7 +94,8 @@ def open_session(
     the plan's new machines and its access to the store are used instead. If there are new machines, discovery waits
     only briefly for the nodes in `lost`. If `is_unattended` is set, discovery skips its optional prompt, and a
     `backup` that may be damaged is rejected.
-    `backup` is the path or URL of a backup to restore.
+    `backup` is the path or URL of a backup to restore. Such a restore continues without an unusable store, and so does
+    any command with `is_store_optional`.
 
     Raises UsageError if `changes_cluster` is true and TLS certificate verification is disabled.
     """
@@ -113,7 +115,8 @@ def open_session(
             Screen(invocation.stderr), is_quiet=invocation.options.quiet, prints_summaries=verbose
         )
         context = replace(context, progress=progress, keeps_disk_reserve=False)
-        target, store = _open_store(invocation, target, context, stack, has_backup=backup is not None)
+        is_store_optional |= backup is not None
+        target, store = _open_store(invocation, target, context, stack, is_optional=is_store_optional)
         cluster = _resolve_cluster_name(target, store, context, nodes)
         archive = None
         unselected: tuple[Archive, ...] = ()
@@ -124,7 +127,7 @@ def open_session(
             )
             selected = Archive(store, layout_of(section, cluster), context, name=section.name if unselected else "")
             archive = stack.enter_context(with_copies(selected, target))
-            if nodes is not NodeSearch.NONE and backup is None:
+            if nodes is not NodeSearch.NONE and not is_store_optional:
                 stack.enter_context(_suggest_other_backups(invocation, target, archive))
         session: RecoverySession = ConfiguredRecoverySession(
             target=target,
@@ -239,11 +242,11 @@ def _discover_nodes(
 
 
 def _open_store(
-    invocation: Invocation, target: Target, context: Context, stack: ExitStack, *, has_backup: bool
+    invocation: Invocation, target: Target, context: Context, stack: ExitStack, *, is_optional: bool
 ) -> tuple[Target, ObjectStore | None]:
     if target.store is None:
         return target, None
-    if has_backup:
+    if is_optional:
         return _open_optional_store(invocation, target, context, stack)
     return stack.enter_context(open_selected_store(target, context))
 

@@ -19,9 +19,9 @@ from etcd_dr.cli.recovery.restore import open_restore_session, require_confirmat
 from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
 from etcd_dr.domain.recovery.undo import DiscardedData, format_undo_command
 from etcd_dr.domain.snapshots.control_plane_files import parse_name
-from etcd_dr.domain.snapshots.selection import AtRevision, ById, Selector
+from etcd_dr.domain.snapshots.selection import AtRevision, Selector, parse_selector
 from etcd_dr.domain.text import escape_unprintable
-from etcd_dr.errors import Cancelled, NothingPossible, PlanStale, RecoveryNotVouched
+from etcd_dr.errors import Cancelled, NothingPossible, PlanStale, RecoveryNotVouched, UsageError
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 from etcd_dr.wiring.recovery import journal_sources, recoveries_dir
 from etcd_dr.workflows.recovery.dialog import RestoreRequest
@@ -56,7 +56,7 @@ def undo(invocation: Invocation, *, recovery_id: str | None, **values: Any) -> i
 
     Examples:
       # Return to the data from before the last rollback
-      etcd-dr recover undo --allow-data-loss
+      etcd-dr recover undo
 
       # Show the effects on workloads, and change nothing
       etcd-dr recover undo --dry-run
@@ -64,14 +64,22 @@ def undo(invocation: Invocation, *, recovery_id: str | None, **values: Any) -> i
     options = RestoreOptions(**values)
     choice = parse_plan_choice(options, now=datetime.now(UTC))
     require_confirmation(invocation, options, has_source=True)
-    with open_restore_session(invocation, options) as session, ExitStack() as cleanup:
+    with open_restore_session(invocation, options, is_store_optional=True) as session, ExitStack() as cleanup:
         old_data = selection.list_old_data(session.control_plane, deadline=session.ports().limits.node_deadline)
         journal = session.journal()
         recoveries = selection.list_recoveries(journal, old_data)
         recovery = selection.select_recovery(recoveries, recovery_id, location=journal.location)
         _require_trusted_journal(session, recovery.id, options.trust_unsigned)
         discarded = selection.describe_recovery(recovery, recoveries)
-        choice = choice.with_options(trust_unsigned=tuple(set(options.trust_unsigned) - {recovery.id}))
+        command = f"etcd-dr recover undo {shlex.quote(recovery.id)}{options.format_args()}"
+        if options.yes and not options.allow_data_loss and not options.dry_run:
+            raise UsageError(
+                "an undo discards all writes since the recovery, so --yes requires --allow-data-loss",
+                subject=f"recovery {recovery.id}",
+                next_step=hint("To accept that loss, run:", ShellCommand(f"{command} --allow-data-loss")),
+            )
+        trusted_snapshots = tuple(set(options.trust_unsigned) - {recovery.id})
+        choice = choice.with_options(allow_data_loss=True, trust_unsigned=trusted_snapshots)
 
         importer = TemporaryOldData(invocation, session, cleanup, taken_at=discarded.undo.discarded_at)
         copies = find_local_copies(recoveries_dir(session.state_dir, session.cluster))
@@ -86,7 +94,6 @@ def undo(invocation: Invocation, *, recovery_id: str | None, **values: Any) -> i
                 f"the journal of recovery {recovery.id} is not available here. If that recovery replaced control-plane "
                 "files, run the undo on the machine that has the journal."
             )
-        command = f"etcd-dr recover undo {shlex.quote(recovery.id)}{options.format_args()}"
         request = RestoreRequest(choice=choice, command=command, yes=options.yes, is_dry_run=options.dry_run)
         with_source = _with_old_data(invocation, sources, importer) or session
         try:
@@ -146,10 +153,10 @@ def _choose_source(
     selector: Selector
     if sources.imported is not None:
         snapshot = sources.imported.snapshot
-        selector = ById(str(snapshot.id))
+        selector = parse_selector(str(snapshot.id))
     elif stored is not None:
         snapshot = stored.snapshot
-        selector = AtRevision(stored.revision, stored.at) if stored.segments else ById(str(snapshot.id))
+        selector = AtRevision(stored.revision, stored.at) if stored.segments else parse_selector(str(snapshot.id))
     else:
         raise _unavailable_error(discarded, sources)
 

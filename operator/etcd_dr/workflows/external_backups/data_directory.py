@@ -7,7 +7,7 @@ its database, so a copy can mix two transactions and still look intact.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -18,6 +18,7 @@ from etcd_dr import boltdb
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.external_backups.file_kind import FileFormat, FileKind
 from etcd_dr.domain.text import format_count, format_timestamp
+from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.domain.wal_replay.result import BaseState, WalReplay
 from etcd_dr.errors import FileUnreadable, SnapshotDamaged, ToolFailed
 from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
@@ -45,19 +46,23 @@ class OpenBackup:
 
 @contextmanager
 def open_backup(
-    source: BackupSource, *, dependencies: BackupDependencies, bases: Sequence[StoredBase] = ()
+    source: BackupSource,
+    *,
+    dependencies: BackupDependencies,
+    bases: Sequence[StoredBase] = (),
+    peers: Mapping[int, WalPosition] | None = None,
 ) -> Iterator[OpenBackup]:
     """Yield the newest data of a database file or a member.
 
-    `bases` are the snapshots that the WAL may continue. Raises SnapshotDamaged if a member's files have no complete
-    state, and UnsupportedFormat if a file is not a database.
+    `bases` are the snapshots that the WAL may continue, and `peers` are the WALs of the other members by their IDs.
+    Raises SnapshotDamaged if a member's files have no complete state, and UnsupportedFormat if a file is not a database.
     """
     plain = describe_database(source)
     if (member := source.member) is None:
         yield OpenBackup(plain)
         return
     database = plain.path if member.has_database else None
-    evidence = OtherEvidence(snapshots=bases)
+    evidence = OtherEvidence(peers=peers or {}, snapshots=bases)
     with ExitStack() as stack:
         try:
             newest = stack.enter_context(

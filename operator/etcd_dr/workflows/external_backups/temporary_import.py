@@ -8,6 +8,7 @@ another attempt could apply.
 from __future__ import annotations
 
 import shlex
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
@@ -22,6 +23,8 @@ from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.summary import SPECIFIED_LABEL
+from etcd_dr.domain.wal_position import WalPosition
+from etcd_dr.domain.wal_replay.result import WalReplay
 from etcd_dr.errors import TimeUnknown
 from etcd_dr.ports.files import GatheredFiles
 from etcd_dr.workflows.control_plane_files import store_control_plane_files
@@ -42,13 +45,18 @@ from etcd_dr.workflows.wal_replay.newest_database import describe_replay
 
 @dataclass(frozen=True, slots=True)
 class ImportedBackup:
-    """A backup in a temporary store. `warnings` includes those of `resolved`."""
+    """A backup in a temporary store. `warnings` includes those of `resolved`.
+
+    `replay` is set if the backup is a member's data. So is `member_id`, if the caller compares several members.
+    """
 
     snapshot: Snapshot
     resolved: ResolvedBackup
     keys: BackupKeys | None
     warnings: tuple[str, ...]
     doubtful_keys: int
+    replay: WalReplay | None = None
+    member_id: int | None = None
 
 
 def import_temporarily(
@@ -57,17 +65,21 @@ def import_temporarily(
     *,
     dependencies: BackupImportDependencies,
     keys: BackupKeys | None = None,
+    peers: Mapping[int, WalPosition] | None = None,
 ) -> ImportedBackup:
-    """Choose, verify and import a backup. The store of `dependencies` must be empty.
+    """Choose, verify and import a backup. The store of `dependencies` must be empty. For `peers`, see `open_backup`.
 
     `keys` replace any that are stored with the backup. The caller must report the newer files that could not be used,
     which are in `resolved.unusable`.
     """
-    open_data = partial(open_backup, dependencies=dependencies)
+    open_data = partial(open_backup, dependencies=dependencies, peers=peers)
     options = SearchOptions(dependencies, open_data, request.wal_dir)
     with resolve_backup(place, options) as resolved, open_data(resolved.source) as backup:
         source = resolved.source
         reject_avoidable_loss(backup.replay, source.name)
+        member_id = (
+            source.member.log.open().layout().member_id if source.member is not None and peers is not None else None
+        )
         keys = keys or read_keys(place, source, dependencies)
         outcome = _TemporaryImport(
             source.name,
@@ -82,7 +94,7 @@ def import_temporarily(
     replay_warnings = describe_replay(backup.replay) if backup.replay is not None else ()
     warnings = (*resolved.warnings, *replay_warnings, *outcome.warnings)
     doubtful_keys = backup.replay.doubtful_keys if backup.replay is not None else 0
-    return ImportedBackup(outcome.snapshot, resolved, keys, warnings, doubtful_keys)
+    return ImportedBackup(outcome.snapshot, resolved, keys, warnings, doubtful_keys, backup.replay, member_id)
 
 
 @dataclass(slots=True)

@@ -400,7 +400,7 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
             choice.warnings,
             rules.restore_notes(assessment),
             choice.reasons,
-            _compare_with_store(assessment, survivors.survivor, choice),
+            _compare_with_store(assessment, survivors.survivor, choice) if options.undo is None else (),
             unread_notes,
             _wrong_store_warnings(assessment),
             (compatibility.note, describe_histories(assessment)),

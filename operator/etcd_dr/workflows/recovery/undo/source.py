@@ -23,6 +23,7 @@ from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.selection import trust_snapshots
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import escape_unprintable, format_count
+from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.errors import Cancelled, EtcdDrError, NodeError, NodeUnreachable, SnapshotDamaged, StoreError
 from etcd_dr.hints import hint
 from etcd_dr.ports.control_plane import Node, Write
@@ -42,8 +43,8 @@ class OldDataImporter(Protocol):
     def receive(self, name: str, export: Callable[[Write], None]) -> AbstractContextManager[Path]:
         """Save the archive that `export` writes, and yield the temporary file."""
 
-    def add(self, path: Path, files: Sequence[ControlPlaneFile]) -> ImportedBackup:
-        """Verify the data, including its WAL, and store it as a snapshot with these control-plane files."""
+    def add(self, path: Path, files: Sequence[ControlPlaneFile], peers: Mapping[int, WalPosition]) -> ImportedBackup:
+        """Replay the WAL as far as `peers` confirm it, and store the data as a snapshot with these control-plane files."""
 
     def discard(self, imported: ImportedBackup) -> None: ...
 
@@ -59,6 +60,8 @@ class UndoSources:
     """The newest discarded state in the store, and in the members' old data if that is preferable.
 
     `obstacles` explain why data that may be newer cannot be read now. Data that no longer exists is no obstacle.
+    `logs` has the end of each WAL that was read, by member ID. `unconfirmed` counts the writes that were not replayed
+    from it, by node.
     """
 
     stored: RestorePoint | None = None
@@ -66,6 +69,8 @@ class UndoSources:
     origin: str = ""
     files: Sequence[ControlPlaneFile] = ()
     obstacles: list[str] = field(default_factory=list)
+    logs: dict[int, WalPosition] = field(default_factory=dict)
+    unconfirmed: dict[str, int] = field(default_factory=dict)
 
     @property
     def revision(self) -> int | None:
@@ -88,6 +93,16 @@ class UndoSources:
             )
         if self.obstacles and not self.is_complete(discarded):
             return f"the undo may lack writes after revision {revision}, because some of the old data cannot be read"
+        if (
+            self.imported is not None
+            and (replay := self.imported.replay) is not None
+            and not self.is_complete(discarded)
+        ):
+            if replay.wal.problem:
+                return f"the undo may lack writes after revision {revision}, because the WAL is damaged or incomplete"
+            if replay.remaining_writes:
+                writes = format_count(replay.remaining_writes, "write")
+                return f"the undo lacks up to {writes} from the end of the WAL that no majority is known to have stored"
         return ""
 
 
@@ -112,11 +127,21 @@ class UndoSearch:
         if not self.discarded.revisions or (sources.is_complete(self.discarded) and not replaced_files):
             return sources
         sources.files = self._read_control_plane_files(sources.stored)
-        for node in self.discarded.revisions:
+        for node in self._nodes_to_read():
             self._read_old_data(node, sources)
             if sources.imported is not None and sources.is_complete(self.discarded):
-                break
+                return sources
+        # After a crash, only the logs of the other members show which of the last entries were acknowledged.
+        for node in list(sources.unconfirmed)[:-1]:
+            if sources.unconfirmed[node]:
+                self._read_old_data(node, sources)
         return sources
+
+    def _nodes_to_read(self) -> list[str]:
+        """Another machine can know the nodes by other names than the journal, such as their addresses."""
+        recorded = list(self.discarded.revisions)
+        with_old_data = [name for name, ids in self.old_data.items() if self.discarded.undo.recovery_id in ids]
+        return with_old_data if with_old_data and self._nodes.keys().isdisjoint(recorded) else recorded
 
     def _find_stored_state(self) -> RestorePoint | None:
         """Return the last snapshot of the replaced cluster, with the changes that were logged after it."""
@@ -152,7 +177,11 @@ class UndoSearch:
         for copy in self._list_copies(node):
             try:
                 with copy.open() as path:
-                    self._keep_newer(self.importer.add(path, sources.files), copy, sources)
+                    imported = self.importer.add(path, sources.files, sources.logs)
+                if imported.replay is not None and imported.member_id is not None:
+                    sources.logs[imported.member_id] = imported.replay.wal
+                    sources.unconfirmed[node] = imported.replay.remaining_writes
+                self._keep_newer(imported, copy, sources)
             except Cancelled:
                 raise
             except EtcdDrError as error:
@@ -161,7 +190,7 @@ class UndoSearch:
             is_read = True
             if self.session.control_plane is not None:  # Without a shell, the copies are from a running member.
                 break
-        revision = self.discarded.revisions[node]
+        revision = self.discarded.revisions.get(node)
         may_be_newer = revision is None or revision > (sources.revision or 0)
         if not is_read and not obstacles and may_be_newer and self.session.control_plane is None:
             obstacles.append(
@@ -176,8 +205,8 @@ class UndoSearch:
             self.importer.discard(imported)
             raise SnapshotDamaged(f"{format_count(imported.doubtful_keys, 'key')} may be damaged")
         lead = revision_of(imported.snapshot) - (sources.revision or 0)
-        # Only the old data comes with the original files of every node.
-        if lead > 0 or (lead == 0 and sources.imported is None and self.discarded.replaced_files):
+        # A later import knows more logs. Only an import comes with the original files of every node.
+        if lead > 0 or (lead == 0 and (sources.imported is not None or self.discarded.replaced_files)):
             if sources.imported is not None:
                 self.importer.discard(sources.imported)
             sources.imported = imported
