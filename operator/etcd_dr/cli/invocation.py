@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TextIO, TypeVar
 
 import click
 
-from etcd_dr.adapters.memory_files import create_memory_file
 from etcd_dr.cli.command import ProgramCall
 from etcd_dr.cli.global_options import GlobalOptions
 from etcd_dr.cli.hint_completion import HintCompleter, SpecifiedBackup, has_configuration
@@ -433,6 +432,8 @@ class Invocation:
             password = getpass.getpass(f"Password for etcd user {etcd.username}: ")
         if password is None:
             return target
+        from etcd_dr.adapters.memory_files import create_memory_file
+
         password_file = create_memory_file(password.encode())  # The adapters read passwords only from files.
         return replace(target, etcd=etcd.model_copy(update={"password_file": password_file}), password=None)
 
