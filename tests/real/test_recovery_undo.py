@@ -6,6 +6,7 @@ import json
 import re
 import shlex
 import shutil
+import subprocess
 from base64 import b64decode, b64encode
 from collections.abc import Callable
 from dataclasses import replace
@@ -21,7 +22,7 @@ from etcd_dr.domain.recovery.steps import PlaceData, PlanStep, TakeSnapshot
 from etcd_dr.errors import NodeError, NodeUnreachable, RecoveryNotVouched
 from etcd_dr.hints import hint_commands
 from etcd_dr.workflows.recovery.steps.handlers import step_handlers
-from real.local_nodes import LocalNodes
+from real.local_nodes import PROGRAM, LocalNodes
 from real.operator_process import OperatorUnderTest
 from real.peers.local_cluster import LocalCluster
 
@@ -384,26 +385,15 @@ def test_change_log_has_the_last_writes_and_continues_after_the_undo(
     settings = {"scratch_dir": str(directory), "operator": {"listen": "127.0.0.1:0"}, "status_page": {"enabled": False}}
     recorder = OperatorUnderTest(directory, {**site.document, "clusters": [cluster], **settings})
 
+    def is_recorded(revision: int) -> bool:
+        """This needs its own process, because it also runs during a command."""
+        download = ("snapshot", "download", f"--revision={revision}", "--to=x.db", "--overwrite", "--output=json")
+        result = subprocess.run([*PROGRAM, *download], cwd=site.directory, capture_output=True, check=False)
+        return result.returncode == 0 and (json.loads(result.stdout)["moment"] or {}).get("revision") == revision
+
     def put_and_record(document: dict) -> None:
         revision = site.put(document)
-        download = (
-            "snapshot",
-            "download",
-            "--revision",
-            revision,
-            "--to",
-            tmp_path / "x.db",
-            "--overwrite",
-            "-o",
-            "json",
-        )
-        recorder.wait_for(
-            lambda: (
-                (result := site.cli(*download)).status == 0
-                and (result.document["moment"] or {}).get("revision") == revision
-            ),
-            f"revision {revision} in the change log",
-        )
+        recorder.wait_for(lambda: is_recorded(revision), f"revision {revision} in the change log")
 
     try:
         put_and_record(NEWER)

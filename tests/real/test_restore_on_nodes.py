@@ -102,9 +102,9 @@ def test_rollback_is_undone_with_the_printed_command(make_site: Callable[..., Ku
     assert rollback.status == 0, rollback.output
     assert cluster.get_json("deployment", "web")["spec"]["replicas"] == 1
     assert "newer" not in cluster.kubectl("get", "configmaps")
-    [command] = re.findall(r"etcd-dr recover undo (?:.*\\\s+)*.*--allow-data-loss", rollback.output)
+    [command] = re.findall(r"etcd-dr recover undo .*", rollback.output.replace("\\\n", " "))
 
-    undone = root.run_in_terminal(f"{CREDENTIALS}\n{command.replace(chr(13), '')}")
+    undone = root.run_in_terminal(f"{CREDENTIALS}\n{command}")
 
     assert undone.status == 0, undone.output
     screen = " ".join(undone.output.split())

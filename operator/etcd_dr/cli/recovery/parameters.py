@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import shlex
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Annotated, Any
 
 import click
 
 from etcd_dr import renamed
-from etcd_dr.cli.parameters import Handler, collect_options, flag_option
+from etcd_dr.cli.parameters import collect_options, flag_option
 from etcd_dr.domain.flags import Flag, flag_fields, format_fields
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.options import LEADING_PLAN_OPTIONS, MACHINE_OPTIONS, RecoveryPlanOptions
@@ -69,8 +69,20 @@ class RestoreOptions(RecoveryPlanOptions):
     def format_args(self) -> str:
         """Return the arguments of the restore itself, which do not include `--dry-run`."""
         argument = "" if self.snapshot is None else f" {shlex.quote(self.snapshot)}"
-        fields = flag_fields(RestoreOptions, first=_LEADING_RESTORE_OPTIONS)
-        return argument + format_fields(replace(self, dry_run=False), fields)
+        flags = flag_fields(RestoreOptions, first=_LEADING_RESTORE_OPTIONS)
+        return argument + format_fields(replace(self, dry_run=False), flags)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UndoOptions(RestoreOptions):
+    """The options of `recover undo`, which selects the data itself and uses no blank machines."""
+
+    snapshot: str | None = field(default=None, init=False)
+    at: str | None = field(default=None, init=False)
+    revision: int | None = field(default=None, init=False)
+    new_node: tuple[str, ...] = field(default=(), init=False)
+    control_plane_endpoint: str | None = field(default=None, init=False)
+    relax_webhooks: bool = field(default=False, init=False)
 
 
 class _MethodChoice(click.Choice[str]):
@@ -103,16 +115,8 @@ plan_options = collect_options(
 _RESTORE_HELP_ORDER = (*_LEADING_RESTORE_OPTIONS, "relax_webhooks")
 _OPTIONS = {option.name: flag_option(option) for option in flag_fields(RestoreOptions, first=_RESTORE_HELP_ORDER)}
 restore_options = collect_options("options", RestoreOptions, *_OPTIONS.values())
-_NOT_FOR_UNDO = ("at", "revision", "new_node", "control_plane_endpoint", "relax_webhooks")
-
-
-def undo_options(handler: Handler) -> Handler:
-    """Add the options of `restore`, except those that select the data or need blank machines."""
-    for name in reversed(_OPTIONS):
-        if name not in _NOT_FOR_UNDO:
-            handler = _OPTIONS[name](handler)
-    return handler
-
+_UNDO_FIELDS = {option.name for option in fields(UndoOptions) if option.init}
+undo_options = collect_options("options", UndoOptions, *(_OPTIONS[name] for name in _OPTIONS if name in _UNDO_FIELDS))
 
 lost_option = _OPTIONS["lost"]
 intact_option = _OPTIONS["intact"]

@@ -6,7 +6,6 @@ import shlex
 from collections.abc import Sequence
 from contextlib import ExitStack
 from datetime import UTC, datetime
-from typing import Any
 
 import click
 
@@ -14,7 +13,7 @@ from etcd_dr.adapters.local_copies import find_local_copies
 from etcd_dr.cli.command import Command
 from etcd_dr.cli.invocation import Invocation, pass_invocation
 from etcd_dr.cli.recovery.old_data_import import TemporaryOldData
-from etcd_dr.cli.recovery.parameters import RestoreOptions, undo_options
+from etcd_dr.cli.recovery.parameters import UndoOptions, undo_options
 from etcd_dr.cli.recovery.restore import open_restore_session, require_confirmation, run_restore
 from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
 from etcd_dr.domain.recovery.undo import DiscardedData, format_undo_command
@@ -40,7 +39,7 @@ from etcd_dr.workflows.recovery.undo.source import UndoSearch, UndoSources
 )
 @undo_options
 @pass_invocation
-def undo(invocation: Invocation, *, recovery_id: str | None, **values: Any) -> int:
+def undo(invocation: Invocation, *, recovery_id: str | None, options: UndoOptions) -> int:
     """Undo a finished restore or rebuild.
 
     Restores the newest state that the recovery discarded, from the members' old data or from the safety snapshot. If
@@ -61,7 +60,6 @@ def undo(invocation: Invocation, *, recovery_id: str | None, **values: Any) -> i
       # Show the effects on workloads, and change nothing
       etcd-dr recover undo --dry-run
     """
-    options = RestoreOptions(**values)
     choice = parse_plan_choice(options, now=datetime.now(UTC))
     require_confirmation(invocation, options, has_source=True)
     with open_restore_session(invocation, options, is_store_optional=True) as session, ExitStack() as cleanup:
@@ -156,7 +154,9 @@ def _choose_source(
         selector = parse_selector(str(snapshot.id))
     elif stored is not None:
         snapshot = stored.snapshot
-        selector = AtRevision(stored.revision, stored.at) if stored.segments else parse_selector(str(snapshot.id))
+        selector = parse_selector(str(snapshot.id))
+        if stored.segments and stored.revision is not None:
+            selector = AtRevision(stored.revision, stored.at)
     else:
         raise _unavailable_error(discarded, sources)
 

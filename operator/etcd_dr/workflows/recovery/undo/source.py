@@ -158,7 +158,7 @@ class UndoSearch:
         point = end if end is not None and end.segments else RestorePoint.of(snapshot)
         is_safety_snapshot = snapshot.summary.id == discarded.safety_snapshot_id
         restored = discarded.undo.restored_revision
-        return point if is_safety_snapshot or (restored is not None and point.revision > restored) else None
+        return point if is_safety_snapshot or (restored is not None and (point.revision or 0) > restored) else None
 
     def _is_from_replaced_cluster(self, snapshot: Snapshot) -> bool:
         discarded = self.discarded
@@ -218,9 +218,9 @@ class UndoSearch:
         own_name = re.compile(rf"{re.escape(name)}(-[0-9a-f]{{12}})?(\.tar)?(\.age)?")
         for path in self.local_copies:
             if own_name.fullmatch(path.name):
-                yield OldCopy(f"the copy {path}", partial(nullcontext, path))
+                yield OldCopy(f"the copy {path}", partial(nullcontext[Path], path))
                 if (snapshot := path / "snapshot.db").is_file():
-                    yield OldCopy(f"the copy {snapshot}", partial(nullcontext, snapshot))
+                    yield OldCopy(f"the copy {snapshot}", partial(nullcontext[Path], snapshot))
         recovery_id = self.discarded.undo.recovery_id
         if self.session.control_plane is not None and recovery_id in self.old_data.get(name, (recovery_id,)):
             export = partial(self._export, name)
