@@ -240,7 +240,7 @@ class RecoveryHarness(FakeEnvironment):
     def assessment(self) -> Assessment:
         members = tuple(
             self._member(node, member)
-            for node, member in zip(self.control_plane.nodes, self.cluster.members, strict=True)
+            for node, member in zip(self.control_plane.nodes, self.cluster.members, strict=False)  # Some have no node.
         )
         revisions = (node.data.revision or 0 for node in self.control_plane.nodes if node.data is not None)
         return Assessment(

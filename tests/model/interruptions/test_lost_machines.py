@@ -25,7 +25,12 @@ pytestmark = pytest.mark.usefixtures("cached_yaml")
 
 _PATTERN = os.environ.get("ETCD_DR_TEST_INTERRUPTIONS")
 _SAMPLE_SIZE = 12
-_PLANS = [(platform, name) for name, situation in ALL_SITUATIONS.items() for platform in situation.platforms]
+_PLANS = [
+    (platform, name)
+    for name, situation in ALL_SITUATIONS.items()
+    for platform in situation.platforms
+    if name != "rebuild"  # It has only one machine.
+]
 _QUICK_LOSSES = {
     "during the stop": ("systemd", "rollback", "before .*stop-etcd-cp3/cp3/continue"),
     "during the start": ("static-pod", "rollback", "after .*start-etcd-cp3/cp3/abort"),
