@@ -20,7 +20,7 @@ from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.execution.journal import JournalProgress, RecoveryState
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
-from etcd_dr.domain.recovery.plan import MemberFact, Plan, PlanFacts
+from etcd_dr.domain.recovery.plan import ExpectedMember, MemberFact, Plan, PlanFacts
 from etcd_dr.domain.text import singular_or_plural
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, format_flags, hint
@@ -200,7 +200,10 @@ def _narrow_fields(step: steps.PlanStep, plan: Plan, lost: Collection[str], endp
             update[name] = {node: value for node, value in fields[name].items() if node not in lost}
     if isinstance(fields.get("via"), str) and fields["via"] in lost:
         update["via"] = next(iter(update["nodes"]), "")
-    members = [*plan.facts.members, *(plan.expected.members if plan.expected is not None else ())]
+    members: list[MemberFact | ExpectedMember] = [
+        *plan.facts.members,
+        *(plan.expected.members if plan.expected is not None else ()),
+    ]
     names = {member.name for member in members if (member.node or member.name) in lost}
     if isinstance(step, steps.AwaitMembersStep):
         update["may_be_absent"] = (*step.may_be_absent, *sorted(names))
