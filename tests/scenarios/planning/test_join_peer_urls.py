@@ -10,6 +10,7 @@ from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.steps import AddLearner, StartEtcd, UpdatePeerUrls
 
 OWN_URL = "https://10.0.0.1:2380"
+DEFAULT_URL = "http://localhost:2380"
 REPLACE = PlanOptions(method=RecoveryMethod.REPLACE)
 
 
@@ -33,6 +34,7 @@ def leave_one_member(
         "https://localhost:2380",
         "https://127.0.0.1:2380",
         "https://[::1]:2380",
+        "https://0.0.0.0:2380",
         "http://10.0.0.1:2380",
         "https://10.0.0.1:2379",
         "https://10.9.9.9:2380",
@@ -68,6 +70,30 @@ def test_registers_the_listener_if_the_settings_advertise_the_default(planning: 
     [update] = planning.assess().steps(UpdatePeerUrls)
 
     assert update.peer_urls == (OWN_URL,)
+
+
+@pytest.mark.parametrize("listener", [OWN_URL, "https://0.0.0.0:2380"])
+def test_registers_an_advertised_address_behind_nat(planning: PlanningHarness, listener: str) -> None:
+    leave_one_member(planning, registered=DEFAULT_URL, advertised="https://203.0.113.1:2380", listener=listener)
+
+    [update] = planning.assess(REPLACE).steps(UpdatePeerUrls)
+
+    assert update.peer_urls == ("https://203.0.113.1:2380",)
+
+
+def test_keeps_the_urls_of_a_quorum_behind_nat_whose_bootstrap_flags_were_removed(planning: PlanningHarness) -> None:
+    for number in (1, 2):
+        name = f"cp{number}"
+        planning.update_launch_config(name, peer_urls=(DEFAULT_URL,), peer_listeners=(f"https://10.0.0.{number}:2380",))
+        planning.node(name).addresses = frozenset({f"10.0.0.{number}"})
+        planning.node(name).registered_peer_urls = (f"https://203.0.113.{number}:2380",)
+        planning.member(name).peer_urls = (f"https://203.0.113.{number}:2380",)
+    planning.wipe("cp3")
+
+    result = planning.assess()
+
+    assert result.plan.method is RecoveryMethod.REPLACE
+    assert result.steps(UpdatePeerUrls) == []
 
 
 def test_corrects_the_peer_url_before_blank_machines_join(planning: PlanningHarness) -> None:
@@ -106,6 +132,9 @@ def test_names_the_command_if_the_correct_url_is_unknown(planning: PlanningHarne
         pytest.param("http://localhost:2380", *["http://127.0.0.1:2380"] * 2, "http://[::1]:2480", id="spelling"),
         pytest.param(*["https://203.0.113.1:443"] * 2, OWN_URL, "https://cp2:2380", id="proxy"),
         pytest.param("https://192.168.0.1:2380", OWN_URL, "https://0.0.0.0:2380", "https://cp2:2380", id="two NICs"),
+        pytest.param("https://203.0.113.1:2380", DEFAULT_URL, OWN_URL, "https://cp2:2380", id="NAT"),
+        pytest.param("https://203.0.113.1:2380", DEFAULT_URL, "https://[::]:2380", "https://cp2:2380", id="as advised"),
+        pytest.param("https://name-in-certificate:2380", DEFAULT_URL, OWN_URL, "https://cp2:2380", id="other name"),
         pytest.param("https://cp1.example:2380", OWN_URL, OWN_URL, "https://cp2:2380", id="own name"),
     ],
 )

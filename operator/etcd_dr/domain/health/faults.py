@@ -14,7 +14,7 @@ from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.findings import FindingCode
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.members.member_records import SNAPSHOT_NAME
-from etcd_dr.domain.members.urls import same_host_port, url_host_port
+from etcd_dr.domain.members.urls import is_loopback, same_host_port, url_host_port
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.hints import ShellCommand, fill_hint, hint
@@ -288,6 +288,9 @@ def check_peer_urls(node: NodeReport, *, listed: Sequence[str] | None) -> PeerUr
     if not registered:
         return PeerUrlCheck(unknown_reason="its entry in the member list could not be read")
     if any(same_host_port(old, new) for old in registered for new in launch.peer_urls):
+        return PeerUrlCheck()
+    # Settings without the bootstrap flags advertise localhost, which must not replace an address behind NAT.
+    if all(map(is_loopback, launch.peer_urls)) and not any(map(is_loopback, registered)):
         return PeerUrlCheck()
 
     ports = {url_host_port(listener)[1] for listener in launch.peer_listeners}

@@ -5,8 +5,8 @@ with one member therefore works with any registered URL, such as the `http://loc
 restore` writes by default. The first member that joins reads the member list from that URL, and exits
 (server/etcdserver/cluster_util.go, GetClusterFromRemotePeers).
 
-A URL that matches the member's settings is trusted, because it may lead to a proxy. Loopback URLs are usable if the
-joining member is on the same machine.
+Any other URL may lead to the member through NAT, a proxy or DNS, so it is changed only if the member is the only voter,
+and its settings advertise a URL that fits its listeners better. Such a change cannot break a quorum.
 """
 
 from __future__ import annotations
@@ -32,14 +32,10 @@ def find_peer_url_corrections(
     """Return the new peer URLs of each serving voter that the joining members could not reach, by member name."""
     if not joining or not assessment.has_quorum or assessment.platform.inspection.updates_peer_urls:
         return {}
-    serving = _serving_voters(assessment, joining)
     corrections = {}
-    for member in serving:
-        replacement = _find_working_urls(member, joining)
-        # Without a peer, nothing shows that an unknown host name leads to the member.
-        is_unproven = len(serving) == 1 and all(_is_unknown_name(url, member) for url in member.peer_urls)
-        if replacement and (is_unproven or not _is_reachable(member, joining)):
-            corrections[member.name] = replacement
+    for member in _serving_voters(assessment, joining):
+        if urls := _find_better_urls(member, joining, is_only_voter=len(assessment.voters) == 1):
+            corrections[member.name] = urls
     return corrections
 
 
@@ -71,7 +67,8 @@ def describe_unreachable_peers(assessment: Assessment, joining: Collection[Membe
     serving = _serving_voters(assessment, joining)
     if not joining or not serving or assessment.platform.inspection.updates_peer_urls:
         return ""
-    if any(_is_reachable(member, joining) for member in serving) or find_peer_url_corrections(assessment, joining):
+    is_reachable = any(_visible_urls(member.peer_urls, member, joining) for member in serving)
+    if is_reachable or find_peer_url_corrections(assessment, joining):
         return ""
     member = serving[0]
     names = ", ".join(other.node or other.name for other in joining)
@@ -103,53 +100,55 @@ def _serving_voters(assessment: Assessment, joining: Collection[MemberAssessment
     ]
 
 
-def _is_reachable(member: MemberAssessment, joining: Collection[MemberAssessment]) -> bool:
-    return any(_may_work(url, member, joining) for url in member.peer_urls)
-
-
-def _find_working_urls(member: MemberAssessment, joining: Collection[MemberAssessment]) -> tuple[str, ...]:
-    """Return the URLs that the member's settings advertise, or else those on which it listens."""
-    if member.launch is None:
-        return ()
-    listeners = [url for url in member.launch.peer_listeners if url_host_port(url)[0] not in _WILDCARD_HOSTS]
-    for urls in (member.launch.peer_urls, listeners):
-        if working := tuple(url for url in urls if _may_work(url, member, joining) and _leads_to(url, member)):
-            return working
-    return ()
-
-
-def _may_work(url: str, member: MemberAssessment, joining: Collection[MemberAssessment]) -> bool:
-    if is_loopback(url) and not all(_shares_machine(other, member) for other in joining):
-        return False
-    if member.launch is None or any(_is_same_url(url, advertised) for advertised in member.launch.peer_urls):
-        return True
-    return _leads_to(url, member)
-
-
-def _leads_to(url: str, member: MemberAssessment) -> bool:
-    """Return False if the member's listeners or its node's addresses rule out the URL. Host names are not resolved."""
-    host, port = url_host_port(url)
-    listeners = member.launch.peer_listeners if member.launch is not None else ()
-    hosts = [
-        url_host_port(listener)[0]
-        for listener in listeners
-        if urlsplit(listener).scheme == urlsplit(url).scheme and url_host_port(listener)[1] == port
-    ]
-    if listeners and not hosts:
-        return False
-    if not _is_ip_address(host) or host in hosts:
-        return True
-    if listeners and all(_is_ip_address(bound) and bound not in _WILDCARD_HOSTS for bound in hosts):
-        return False
-    addresses = member.report.addresses if member.report is not None else None
-    return addresses is None or is_loopback(url) or host in addresses
-
-
-def _is_unknown_name(url: str, member: MemberAssessment) -> bool:
-    host = url_host_port(url)[0]
+def _find_better_urls(
+    member: MemberAssessment, joining: Collection[MemberAssessment], *, is_only_voter: bool
+) -> tuple[str, ...]:
+    """Return the URLs that should replace the registered ones, if any."""
     launch = member.launch
-    own_urls = (*launch.peer_urls, *launch.peer_listeners, *launch.client_urls) if launch is not None else ()
-    return not _is_ip_address(host) and not is_loopback(url) and host not in routable_hosts(own_urls)
+    if launch is None:
+        return ()
+    registered = _visible_urls(member.peer_urls, member, joining)
+    schemes = {urlsplit(url).scheme for url in launch.peer_listeners or launch.peer_urls}
+    advertised = tuple(
+        url for url in _visible_urls(launch.peer_urls, member, joining) if urlsplit(url).scheme in schemes
+    )
+    if not registered:
+        return advertised or _visible_urls(launch.peer_listeners, member, joining)
+    if not is_only_voter or any(url in advertised or _is_confirmed(url, member) for url in registered):
+        return ()
+    return tuple(url for url in advertised if _is_confirmed(url, member))
+
+
+def _visible_urls(
+    urls: Sequence[str], member: MemberAssessment, joining: Collection[MemberAssessment]
+) -> tuple[str, ...]:
+    """Omit the URLs that work only on the member's own machine, unless the joining members are on that machine too."""
+    is_one_machine = all(_shares_machine(other, member) for other in joining)
+    return tuple(url for url in urls if is_one_machine or not _is_local(url))
+
+
+def _is_local(url: str) -> bool:
+    return is_loopback(url) or url_host_port(url)[0] in _WILDCARD_HOSTS
+
+
+def _is_confirmed(url: str, member: MemberAssessment) -> bool:
+    """Return whether the member's settings and addresses show that it listens at the URL. Names are not resolved."""
+    if (launch := member.launch) is None:
+        return False
+    host, port = url_host_port(url)
+    bound_hosts = {
+        url_host_port(listener)[0]
+        for listener in launch.peer_listeners
+        if urlsplit(listener).scheme == urlsplit(url).scheme and url_host_port(listener)[1] == port
+    }
+    if not bound_hosts:
+        return False
+    if host in bound_hosts or _is_local(url):
+        return True
+    if not _is_ip_address(host):
+        return host in routable_hosts((*launch.peer_urls, *launch.client_urls))
+    addresses = member.report.addresses if member.report is not None else None
+    return not bound_hosts.isdisjoint(_WILDCARD_HOSTS) and (addresses is None or host in addresses)
 
 
 def _shares_machine(joining: MemberAssessment, member: MemberAssessment) -> bool:
@@ -159,10 +158,6 @@ def _shares_machine(joining: MemberAssessment, member: MemberAssessment) -> bool
 
 def _own_urls(joining: MemberAssessment) -> Sequence[str]:
     return joining.launch.peer_urls if joining.launch is not None and joining.launch.peer_urls else joining.peer_urls
-
-
-def _is_same_url(left: str, right: str) -> bool:
-    return urlsplit(left).scheme == urlsplit(right).scheme and url_host_port(left) == url_host_port(right)
 
 
 def _is_ip_address(host: str) -> bool:
