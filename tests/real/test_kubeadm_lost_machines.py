@@ -24,6 +24,7 @@ pytestmark = [pytest.mark.suite("reprovision-faults"), pytest.mark.timeout(1800)
 
 _PKI = "/etc/kubernetes/pki/etcd"
 _APPLICATIONS = "app in (web,db)"
+_NEW_NODES = "--new-node cp2=ADDRESS --new-node cp3=ADDRESS"
 _OPERATOR = "app.kubernetes.io/component=operator"
 
 
@@ -175,9 +176,8 @@ def test_one_command_brings_back_the_applications_and_the_backups_of_two_lost_ma
     report = last_report(root)
     assert report["kubernetes"]["operator"] == "ready"
     assert report["availability"]["available"] == report["availability"]["expected"]
-    assert 1 <= len(report["afterwards"]) <= 3
-    screen = " ".join(result.output.replace("\\\n", "").split())
-    assert all(hint_commands(task)[0] in screen for task in report["afterwards"])
+    assert list(map(hint_commands, report["afterwards"])) == [[f"etcd-dr restore {_NEW_NODES}"]]
+    assert f"etcd-dr restore {FLAGS} {_NEW_NODES}" in " ".join(result.output.replace("\\\n", "").split())
     earlier = list_scheduled_snapshots(root)
     wait_for("a scheduled snapshot", lambda: bool(list_scheduled_snapshots(root) - earlier), seconds=300, every=10)
 

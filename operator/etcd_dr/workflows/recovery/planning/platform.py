@@ -11,7 +11,7 @@ from typing import Protocol
 from etcd_dr.config.target import Target
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.recovery.assessment import Assessment
+from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
 from etcd_dr.domain.recovery.checks.risks import Risk
 from etcd_dr.domain.recovery.checks.version_comparison import VersionComparison
 from etcd_dr.domain.recovery.execution.journal import StepFacts
@@ -81,11 +81,12 @@ class PlatformChecks(ABC):
 
     def uncompared_nodes(self, plan: Plan, assessment: Assessment) -> list[str]:
         """Return the nodes that the user must compare with the snapshot's environment manually."""
-        replaced = plan.new_machines.values()
+        lost = (member.name for member in assessment.members if member.verdict is MemberVerdict.SAID_LOST)
+        gone = {*plan.new_machines.values(), *lost}
         return [
             member.node
             for member in assessment.members
-            if member.node and member.report is None and member.name not in replaced
+            if member.node and member.report is None and member.name not in gone
         ]
 
     def adjust_differences(self, plan: Plan, open_ports: Callable[[], RecoveryPorts]) -> Plan:
