@@ -486,8 +486,8 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "deleted.node": "null for the copies on this machine",
         "deleted.kind": (OldKind, "what the recovery has left"),
         "deleted.snapshot_id": "the snapshot that has the same data; null if the decision needs no snapshot",
-        "deleted.may_be_only_copy": "whether the item is deleted only because of `--allow-data-loss`",
-        "kept.next_step": "the commands that save or discard the item",
+        "deleted.may_be_only_copy": "whether some or all of its data may exist nowhere else, so that its deletion needs consent",
+        "kept.next_step": "how to delete the item",
         "unchecked": "the nodes that could not be listed, and may still have old data",
     },
     "recover status": {

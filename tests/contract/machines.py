@@ -34,7 +34,6 @@ class RecoveryNode:
         self.inspect = partial(node.inspect, deadline=TIMEOUT_SECONDS)
         self.is_etcd_running = partial(node.is_etcd_running, deadline=TIMEOUT_SECONDS)
         self.list_old_files = partial(node.list_old_files, deadline=TIMEOUT_SECONDS)
-        self.export_old_files = partial(node.export_old_files, deadline=TIMEOUT_SECONDS)
         self.remove_old_files = partial(node.remove_old_files, deadline=TIMEOUT_SECONDS)
         self.put_file = partial(node.put_file, deadline=TIMEOUT_SECONDS)
         self.read_database = partial(node.read_database, deadline=TIMEOUT_SECONDS)

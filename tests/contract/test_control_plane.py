@@ -211,7 +211,7 @@ class DataContract:
         assert any(name.endswith("/member/snap/db") for name in old_files)
         assert any(name.endswith(".wal") for name in old_files)
 
-    def test_lists_exports_and_removes_what_a_recovery_has_left(
+    def test_lists_and_removes_what_a_recovery_has_left(
         self, machine: Machine, node: RecoveryNode, files: Path
     ) -> None:
         path = str(files / "replaced")
@@ -229,9 +229,6 @@ class DataContract:
 
         assert listed.keys() == {OldKind.ABANDONED_DATA, OldKind.WORKING_COPY, OldKind.FILE}
         assert all(item.size_bytes and not item.obstacle and not item.is_blank for item in listed.values())
-        archive = io.BytesIO()
-        node.export_old_files(listed[OldKind.ABANDONED_DATA], archive.write)
-        assert any(name.endswith("/member/snap/db") for name in etcd_files_in(archive.getvalue()))
         with pytest.raises(NodeFault, match="changed"):
             node.remove_old_files(replace(listed[OldKind.FILE], versions=("earlier",)))
         for item in 2 * list(listed.values()):

@@ -433,14 +433,6 @@ class FakeNode:
                 items[files] = delete
         return items
 
-    def old_data(self, files: OldFiles) -> FakeData:
-        if files.kind is OldKind.DATA:
-            return self.aside[files.recovery_id]
-        return next(data for data in self.abandoned if data.placed_by == files.recovery_id)
-
-    def export_old_files(self, files: OldFiles, write: Write, *, deadline: float) -> None:
-        self._call("export_old_files", deadline, lambda: write(self._archive(self.old_data(files))))
-
     def remove_old_files(self, files: OldFiles, *, deadline: float) -> None:
         def remove() -> None:
             for current, delete in self._old_files().items():

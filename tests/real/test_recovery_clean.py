@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from threading import Event, Thread
 from typing import Any
 
 import pytest
@@ -55,40 +57,43 @@ def restore_older_snapshot(driver: RecoveryDriver) -> None:
     driver.recover("--method", "restore", "--snapshot", str(snapshot.id), "--allow-data-loss")
 
 
+@contextmanager
+def writing(driver: RecoveryDriver) -> Iterator[None]:
+    """Keep renewing a key whenever etcd is up, as Kubernetes does."""
+    is_done = Event()
+
+    def write() -> None:
+        while not is_done.wait(0.005):
+            with suppress(Exception), driver.cluster.member("m1").gateway() as gateway:
+                gateway.put(b"/heartbeat", b"now")
+
+    writer = Thread(target=write)
+    writer.start()
+    try:
+        yield
+    finally:
+        is_done.set()
+        writer.join()
+
+
 def empty_store(driver: RecoveryDriver) -> None:
     (driver.directory / "empty").mkdir()
     driver.document["stores"][0]["directory"]["path"] = str(driver.directory / "empty")
     driver.write()
 
 
-def forget_identity(driver: RecoveryDriver) -> None:
-    del driver.document["encryption"]["identity_files"]
-    driver.write()
-
-
 @pytest.mark.suite("integration")
-def test_keeps_discarded_writes_until_they_are_imported(driver: RecoveryDriver) -> None:
+def test_deletes_the_only_copy_only_if_its_recovery_is_selected(driver: RecoveryDriver) -> None:
     restore_older_snapshot(driver)
 
-    refused = clean(driver, "--yes", status=1)
-    text = driver.cli("recover", "clean", "--dry-run")
+    refused = clean(driver, "--yes", "--allow-data-loss", status=1)
 
     assert refused["deleted"] == []
     assert [item["node"] for item in refused["kept"]] == ["m1", None]
-    assert text.out.count("etcd-dr snapshot import") == 1
-    run_advice(driver, refused["kept"][0], "import")
-    forget_identity(driver)
-    preview = clean(driver, "--dry-run", status=0)
-    assert driver.cli("recover", "clean").status == 64
     assert driver.set_aside_directories("m1")
     assert local_copies(driver)
-
-    result = clean(driver, "--yes", status=0)
-
-    assert result["deleted"] == preview["deleted"]
-    assert "recover undo" in result["warnings"][0]
+    run_advice(driver, refused["kept"][0], "--allow-data-loss", "--yes")
     assert driver.set_aside_directories("m1") == local_copies(driver) == []
-    assert driver.count_lost_keys() == 5
     assert clean(driver, status=0)["deleted"] == []
 
 
@@ -97,24 +102,30 @@ def test_deletes_the_data_of_a_rollback_that_its_safety_snapshot_has(driver: Rec
     snapshot = driver.take_snapshot()
     driver.fill(5)
     _, outcome = driver.recover("--snapshot", str(snapshot.id), "--allow-data-loss")
+    assert driver.cli("recover", "clean").status == 64
+    preview = clean(driver, "--dry-run", status=0)
 
     result = clean(driver, "--yes", status=0)
 
+    assert result["deleted"] == preview["deleted"]
+    assert "recover undo" in result["warnings"][0]
     assert {item["snapshot_id"] for item in result["deleted"]} == {outcome["report"]["safety_snapshot"]["snapshot_id"]}
     assert driver.set_aside_directories("m1") == local_copies(driver) == []
 
 
-def test_damaged_data_is_deleted_only_on_request(driver: RecoveryDriver) -> None:
-    restore_older_snapshot(driver)
-    [directory] = driver.set_aside_directories("m1")
-    for file in (directory / "member/snap/db", *directory.glob("member/wal/*.wal")):
-        file.write_bytes(b"damaged" * 1000)
-    empty_store(driver)
+def test_deletes_the_data_of_all_recoveries_of_a_cluster_that_kept_writing(
+    driver: RecoveryDriver,
+) -> None:
+    driver.fill(20)
+    for _ in range(2):
+        snapshot = driver.take_snapshot()
+        with writing(driver):
+            driver.recover("--snapshot", str(snapshot.id), "--allow-data-loss")
 
     refused = clean(driver, "--yes", status=1)
 
     assert refused["deleted"] == []
-    assert driver.cli("recover", "clean", "--allow-data-loss", "--yes").status == 64
+    assert len({item["next_step"] for item in refused["kept"]}) == 1
     run_advice(driver, refused["kept"][0], "--allow-data-loss", "--yes")
     assert driver.set_aside_directories("m1") == local_copies(driver) == []
 
@@ -122,7 +133,6 @@ def test_damaged_data_is_deleted_only_on_request(driver: RecoveryDriver) -> None
 def test_deletes_the_source_of_a_rebuild_after_its_last_write_was_compacted(three_nodes: RecoveryDriver) -> None:
     driver = three_nodes
     driver.fill(20)
-    driver.stop("m1")
     driver.wipe("m2", "m3")
     driver.recover()
     with driver.cluster.gateway() as gateway:

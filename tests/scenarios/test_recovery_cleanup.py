@@ -8,20 +8,23 @@ from pathlib import Path
 
 import pytest
 
-from builders.planning import CLUSTER_ID, PlanningHarness, member_id
+from builders.planning import PlanningHarness, member_id
 from etcd_dr.adapters.journal import LocalWorkDirectories
 from etcd_dr.adapters.local_copies import find_local_copies
 from etcd_dr.config.target import Target
-from etcd_dr.domain.nodes.old_files import OldFiles
-from etcd_dr.domain.recovery.cleanup import DataSample
-from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
+from etcd_dr.domain.nodes.old_files import OldFiles, OldKind
+from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
+from etcd_dr.domain.recovery.cleanup import CleanupRules, DeletionLoss, EndedRecovery
+from etcd_dr.domain.recovery.data_loss.losses import Loss
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, JournalProgress
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.errors import Busy, NoUsableMember, RecoveryError, SnapshotDamaged, UsageError
+from etcd_dr.errors import Busy, NoUsableMember, RecoveryError
 from etcd_dr.hints import hint_commands
 from etcd_dr.wiring.recovery_session import ConfiguredRecoverySession
-from etcd_dr.workflows.recovery.cleanup import clean
-from etcd_dr.workflows.recovery.cleanup.clean import Cleanup, plan_cleanup, run_cleanup
+from etcd_dr.workflows.recovery.cleanup import Cleanup, plan_cleanup, run_cleanup
 from fakes.control_plane import FakeData
+
+LATER_ID = "20260821T040000Z-000000000002"
 
 
 class Site:
@@ -42,12 +45,15 @@ class Site:
         self.node.is_running = True
         planning.member("cp3").start()
 
-    def record(self, *, added_id: str = "1", plan: Plan | None = None, is_finished: bool = True) -> None:
-        """Store the journal. By default, no current member has the ID that the recovery has added."""
+    def record(
+        self, *, added_id: str = "1", plan: Plan | None = None, is_finished: bool = True, **facts: str | int
+    ) -> None:
+        """Store the journal, with `facts` for every step. By default, no current member has the ID that was added."""
+        facts["member_id"] = added_id
         plan = plan or self.plan
         fields = [
             {"kind": EntryKind.BEGUN},
-            *({"kind": EntryKind.DONE, "step": step.id, "facts": {"member_id": added_id}} for step in plan.steps),
+            *({"kind": EntryKind.DONE, "step": step.id, "facts": facts} for step in plan.steps),
             *([{"kind": EntryKind.FINISHED}] if is_finished else []),
         ]
         common = {"recovery_id": plan.recovery_id, "at": self.planning.clock.now()}
@@ -61,19 +67,12 @@ class Site:
     def run(self, cleanup: Cleanup | None = None) -> Cleanup:
         return run_cleanup(self.session, cleanup or self.decide(), LocalWorkDirectories(self.directory))
 
-    def sample(self, files: OldFiles, *_: object) -> DataSample:
-        data = self.node.old_data(files) if files.node else FakeData(damage="encrypted")
-        if data.damage or data.revision is None:
-            raise SnapshotDamaged(data.damage)
-        return DataSample(dict(map(data.record, range(max(2, data.revision - 3), data.revision + 1))), None)
-
 
 @pytest.fixture
 def site(planning: PlanningHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
     site = Site(planning, tmp_path)
     monkeypatch.setattr(ConfiguredRecoverySession, "assess_ports", lambda _: planning.assess_ports())
     monkeypatch.setattr(ConfiguredRecoverySession, "journal", lambda _: planning.journal)
-    monkeypatch.setattr(clean, "sample_old_data", site.sample)
     return site
 
 
@@ -98,48 +97,88 @@ def test_keeps_damaged_data_if_the_cluster_does_not_descend_from_the_recovery(si
     assert site.node.aside == {}
 
 
-def test_the_journal_says_nothing_about_later_writes(site: Site) -> None:
+def test_keeps_data_that_was_modified_after_the_recovery(site: Site) -> None:
     site.record(added_id=member_id("cp3"))
-    [entry] = site.decide().deletable
-    recovery = site.decide().state.recoveries[site.id]
+    cleanup = site.decide()
+    [entry] = cleanup.deletable
 
-    assert not recovery.has_kept(replace(entry.files, modified_at=recovery.ended_at + timedelta(seconds=1)))
+    modified = replace(entry.files, modified_at=site.planning.clock.now() + timedelta(seconds=1))
+
+    assert cleanup.state.decide(modified).loss is DeletionLoss.ONLY_COPY
 
 
-@pytest.mark.parametrize(
-    ("old", "oldest_live_record", "is_deleted"),
-    [
-        pytest.param(FakeData(revision=900), 2, True, id="earlier state"),
-        pytest.param(FakeData(revision=1), 2, True, id="no keys"),
-        pytest.param(FakeData(revision=1001), 2, False, id="later state"),
-        pytest.param(FakeData(revision=900, forks=((900, "discarded"),)), 2, False, id="other history"),
-        pytest.param(FakeData(revision=900), 950, False, id="compacted"),
-    ],
-)
-def test_compares_the_records_with_the_cluster(
-    site: Site, old: FakeData, oldest_live_record: int, is_deleted: bool
-) -> None:
+@pytest.mark.parametrize(("kept_revision", "is_deleted"), [(1000, True), (999, False)])
+def test_follows_the_data_through_later_recoveries(site: Site, kept_revision: int, is_deleted: bool) -> None:
     site.record()
-    site.node.aside[site.id] = replace(old, cluster_id=CLUSTER_ID)
-    site.planning.update_data("cp1", "cp2", "cp3", oldest_record=oldest_live_record)
+    made_at = site.plan.made_at + timedelta(days=1)
+    later = site.plan.replace(recovery_id=LATER_ID, made_at=made_at, highest_revision_seen=kept_revision)
+    site.record(plan=later, added_id=member_id("cp3"))
 
     site.run()
 
     assert (site.node.aside == {}) is is_deleted
 
 
-def test_a_local_copy_shares_the_result_of_its_directory(site: Site) -> None:
-    site.record()
-    site.node.aside[site.id] = FakeData(revision=900)
-    copies = site.directory / site.id / "work/copies"
-    copies.mkdir(parents=True)
-    for name in ("cp2.tar.age", "cp3.tar.age"):
-        (copies / name).write_text("encrypted")
+def rebuild(site: Site, **cp3: object) -> DeletionLoss:
+    """Record that the current cluster was rebuilt from cp1 with an unknown loss, and decide about the data of cp3."""
+    planning = site.planning
+    rules = site.decide().state
+    planning.stop("cp1")
+    planning.wipe("cp2", "cp3")
+    plan = planning.plan()
+    cp1, cp2, _ = plan.facts.members
+    members = (cp1, cp2, cp1.model_copy(update={"name": "cp3", "node": "cp3", **cp3}))
+    plan = plan.replace(
+        chosen=plan.chosen.model_copy(update={"loss": Loss(text="unknown")}),
+        facts=plan.facts.model_copy(update={"members": members}),
+        expected=plan.expected.model_copy(update={"cluster_id": plan.facts.cluster_id}),
+    )
+    return decide_after(site, rules, plan)
 
-    [entry] = site.run().kept
 
-    assert [path.name for path in copies.iterdir()] == ["cp2.tar.age"]
-    assert "--identity" in entry.remedy
+def decide_after(site: Site, rules: CleanupRules, plan: Plan, **facts: str | int) -> DeletionLoss:
+    site.record(plan=plan, **facts)
+    recovery = EndedRecovery(plan, JournalProgress.of(site.planning.journal.entries(plan.recovery_id)))
+    rules = replace(rules, recoveries={plan.recovery_id: recovery})
+    return rules.decide(OldFiles("cp3", ("/old",), plan.recovery_id, OldKind.DATA, 1)).loss
+
+
+@pytest.mark.parametrize(
+    ("cp3", "loss"),
+    [
+        pytest.param({"verdict": "answers"}, DeletionLoss.NOTHING, id="running"),
+        pytest.param({"verdict": "wiped", "data": "empty"}, DeletionLoss.NOTHING, id="empty"),
+        pytest.param({"verdict": "down"}, DeletionLoss.LAST_WRITES, id="stopped"),
+        pytest.param({"verdict": "damaged", "revision": None}, DeletionLoss.LAST_WRITES, id="unreadable"),
+        pytest.param({"verdict": "damaged", "revision": 1001}, DeletionLoss.ONLY_COPY, id="ahead"),
+        pytest.param({"verdict": "foreign"}, DeletionLoss.ONLY_COPY, id="same revision, other history"),
+        pytest.param({"verdict": "answers", "has_v2_keys": True}, DeletionLoss.ONLY_COPY, id="v2 keys"),
+    ],
+)
+def test_decides_about_the_other_members_of_a_rebuild(site: Site, cp3: dict[str, object], loss: DeletionLoss) -> None:
+    assert rebuild(site, **cp3) is loss
+
+
+@pytest.mark.parametrize(
+    ("final_revision", "safety_snapshot", "loss"),
+    [
+        (1000, "usable", DeletionLoss.NOTHING),
+        (1040, "usable", DeletionLoss.LAST_WRITES),
+        (1000, "pruned", DeletionLoss.ONLY_COPY),
+        (1000, "without key", DeletionLoss.ONLY_COPY),
+    ],
+)
+def test_compares_a_rollback_with_its_safety_snapshot(
+    site: Site, final_revision: int, safety_snapshot: str, loss: DeletionLoss
+) -> None:
+    planning = site.planning
+    planning.save_snapshot(hours_ago=2, revision=900)
+    plan = planning.plan(PlanOptions(method=RecoveryMethod.RESTORE, allow_data_loss=True))
+    safety_id = planning.save_snapshot(hours_ago=0.1, revision=1000, is_safety=True)
+    rules = replace(site.decide().state, undecryptable_ids={safety_id} if safety_snapshot == "without key" else ())
+    recorded_id = "pruned" if safety_snapshot == "pruned" else safety_id
+
+    assert decide_after(site, rules, plan, snapshot_id=recorded_id, final_revision=final_revision) is loss
 
 
 def test_keeps_the_data_of_a_recovery_without_a_journal(site: Site) -> None:
@@ -148,9 +187,10 @@ def test_keeps_the_data_of_a_recovery_without_a_journal(site: Site) -> None:
     assert site.run().deletable == []
 
 
-def test_rejects_a_blanket_permission_to_lose_data(site: Site) -> None:
-    with pytest.raises(UsageError):
-        site.decide(allows_data_loss=True)
+def test_a_blanket_permission_does_not_cover_an_only_copy(site: Site) -> None:
+    site.record()
+
+    assert site.decide(allows_data_loss=True).deletable == []
 
 
 def test_deletes_nothing_during_a_recovery(site: Site) -> None:

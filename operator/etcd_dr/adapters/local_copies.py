@@ -49,7 +49,6 @@ class LocalCopy:
             kind=OldKind.DATA if is_source or is_complete_copy else OldKind.WORKING_COPY,
             size_bytes=self.size_bytes,
             obstacle=obstacle,
-            is_encrypted=self.is_encrypted,
         )
 
 

@@ -246,9 +246,6 @@ class Node(InspectableNode, ComparableNode, Protocol):
         Nothing is changed. Raises NodeFault if it is unknown where etcd keeps its data.
         """
 
-    def export_old_files(self, files: OldFiles, write: Write, *, deadline: float) -> None:
-        """Stream listed directories to `write` as a tar archive, under their names without the recovery's suffix."""
-
     def remove_old_files(self, files: OldFiles, *, deadline: float) -> None:
         """Permanently delete listed files. Raises NodeFault instead if they have changed or now have an obstacle."""
 

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import fcntl
-import io
-import tarfile
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,7 +10,7 @@ import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.local_copies import find_local_copies
-from etcd_dr.adapters.nodes.old_files import export_old_files, list_old_files, remove_old_files
+from etcd_dr.adapters.nodes.old_files import list_old_files, remove_old_files
 from etcd_dr.adapters.nodes.shell import LocalShell, NodeSession
 from etcd_dr.domain.nodes.etcd import LaunchConfig
 from etcd_dr.domain.nodes.old_files import OldKind
@@ -68,14 +66,10 @@ def test_lists_only_the_names_that_a_recovery_creates(
 def test_a_separate_wal_directory_belongs_to_its_data(session: NodeSession, launch: LaunchConfig, old: Path) -> None:
     create(old.parent, "wal/1.wal", "wal.etcd-dr-r1/0.wal")
     launch = replace(launch, wal_dir=str(old.parent / "wal"))
-    archive = io.BytesIO()
 
     [files] = list_old_files(session, launch, ())
-    export_old_files(session, files, archive.write)
     remove_old_files(session, launch, files)
 
-    with tarfile.open(fileobj=io.BytesIO(archive.getvalue())) as tar:
-        assert f"{launch.wal_dir}/0.wal".lstrip("/") in tar.getnames()
     assert {path.name for path in old.parent.iterdir()} == {"my etcd", "wal"}
 
 

@@ -287,10 +287,6 @@ class ShellNode(Generic[ServiceT]):
         service = self._open_service(deadline)
         return old_files.list_old_files(service.session, _launch_unless_without_etcd(service), replaced)
 
-    def export_old_files(self, files: OldFiles, write: Write, *, deadline: float) -> None:
-        session = NodeSession.start(self._shell, deadline=deadline)
-        old_files.export_old_files(replace(session, stall_seconds=deadline), files, write)
-
     def remove_old_files(self, files: OldFiles, *, deadline: float) -> None:
         service = self._open_service(deadline)
         old_files.remove_old_files(service.session, _launch_unless_without_etcd(service), files)

@@ -1,4 +1,4 @@
-"""Lists, reads and deletes what recoveries have left on a node. `sh/old_files.sh` checks again before it deletes."""
+"""Lists and deletes what recoveries have left on a node. `sh/old_files.sh` checks again before it deletes."""
 
 from __future__ import annotations
 
@@ -8,24 +8,12 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import UTC, datetime
 from itertools import chain
 
-from etcd_dr.adapters.nodes.old_data import parse_listing, write_archive
 from etcd_dr.adapters.nodes.script_files import load_script
 from etcd_dr.adapters.nodes.shell import NodeSession
-from etcd_dr.adapters.programs import Write
 from etcd_dr.domain.nodes.etcd import LaunchConfig
-from etcd_dr.domain.nodes.leftover_data import RECOVERY_PATH_MARKER
 from etcd_dr.domain.nodes.old_files import OldFiles, OldKind, OldName, parse_old_name
 
 _OLD_FILES = load_script(__file__, "old_files")
-# Lists directories in the format of `scripts.LIST_OLD_DATA`. Arguments: [DIRECTORY ORIGINAL_PATH]...
-_LIST_CONTENTS = """\
-while [ $# -gt 0 ]; do
-  printf 'from %s\\nto %s\\n' "$1" "$2"
-  cd -- "$1"
-  find . -xdev -path '*/[01].tmp' -prune -o -exec stat -c '%f %u %g %Y %s %n' -- {} +
-  shift 2
-done
-"""
 
 
 def list_old_files(
@@ -61,12 +49,6 @@ def _combine(node: str, name: OldName, parts: Sequence[Mapping[str, str]]) -> Ol
         versions=tuple(part["version"] for part in parts),
         modified_at=datetime.fromtimestamp(max(times), tz=UTC) if times else None,
     )
-
-
-def export_old_files(session: NodeSession, files: OldFiles, write: Write) -> None:
-    pairs = ((path, path.rpartition(RECOVERY_PATH_MARKER)[0]) for path in files.paths)
-    listing = session.output(_LIST_CONTENTS, *chain.from_iterable(pairs))
-    write_archive(parse_listing(listing, session), session, write)
 
 
 def remove_old_files(session: NodeSession, launch: LaunchConfig | None, files: OldFiles) -> None:

@@ -15,15 +15,16 @@ from etcd_dr.cli.invocation import Invocation, confirm, pass_invocation
 from etcd_dr.cli.output import OutputFormat, Page, Screen, draw, hint_block
 from etcd_dr.cli.parameters import dry_run_option, yes_option
 from etcd_dr.cli.recovery.parameters import state_dir_option
+from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
 from etcd_dr.documents.cleanup import CleanupDocument, OldFilesDocument, UncheckedNodeDocument
 from etcd_dr.domain.findings import Severity
-from etcd_dr.domain.recovery.cleanup import CleanupEntry
+from etcd_dr.domain.recovery.cleanup import CleanupEntry, DeletionLoss
 from etcd_dr.domain.text import escape_unprintable, format_count, format_size
 from etcd_dr.hints import hint
 from etcd_dr.wiring.recovery import recoveries_dir
-from etcd_dr.workflows.recovery.cleanup.clean import Cleanup, plan_cleanup, run_cleanup
-from etcd_dr.workflows.recovery.session import require_tls_verification
+from etcd_dr.workflows.recovery.cleanup import Cleanup, plan_cleanup, run_cleanup
+from etcd_dr.workflows.recovery.session import RecoverySession, require_tls_verification
 
 _STOPPED_HINT = "Data that was already deleted is not restored. Run the same command again to finish."
 
@@ -35,7 +36,7 @@ _STOPPED_HINT = "Data that was already deleted is not restored. Run the same com
 @click.option(
     "--allow-data-loss",
     is_flag=True,
-    help="Also delete the data of the specified recovery that may exist nowhere else.",
+    help="Also delete data whose last writes exist nowhere else. With RECOVERY, delete even the only copy of its data.",
 )
 @dry_run_option
 @yes_option
@@ -53,9 +54,9 @@ def clean(
     """Delete the old data that recoveries have left.
 
     Lists the old data directories, replaced files and staged data on the nodes, and the copies on this machine. After
-    you confirm, deletes those whose content is also in the cluster or in a verified snapshot. The others are kept, and
-    are listed with the command that saves or discards them. Nothing is deleted while a recovery is unfinished, or if the
-    cluster does not have quorum.
+    you confirm, deletes those whose content is also in the cluster or in a verified snapshot. If that copy lacks only
+    the last writes, asks whether to delete them too. The other items are kept. Nothing is deleted while a recovery is
+    unfinished, or if the cluster does not have quorum.
 
     Exit status: 1 if something is kept, or if a node could not be checked.
 
@@ -63,7 +64,7 @@ def clean(
       # Show the old data, and what would be deleted
       etcd-dr recover clean --dry-run
 
-      # Delete the writes that a rollback has discarded
+      # Delete the only copy of the data that a restore has discarded
       etcd-dr recover clean 20260820T03 --allow-data-loss
     """
     with open_session(
@@ -77,6 +78,8 @@ def clean(
         directory = recoveries_dir(session.state_dir, session.cluster)
         local_files = [copy.as_old_files() for copy in find_local_copies(directory)]
         cleanup = plan_cleanup(session, local_files, id_prefix=recovery_id, allows_data_loss=allow_data_loss)
+        if invocation.stdin.isatty() and not (yes or dry_run):
+            cleanup = _ask_about_last_writes(invocation, session, cleanup)
         complete = invocation.hints.complete
         warnings = cleanup.warnings
         listing = list(_deletion_page(cleanup.deletable, warnings, complete))
@@ -99,23 +102,36 @@ def clean(
         return Severity.WARNING.exit_status if cleanup.kept or cleanup.unchecked else 0
 
 
+def _ask_about_last_writes(invocation: Invocation, session: RecoverySession, cleanup: Cleanup) -> Cleanup:
+    entries = [entry for entry in cleanup.kept if entry.loss is DeletionLoss.LAST_WRITES]
+    if not entries:
+        return cleanup
+    screen = Screen(invocation.stderr)
+    reasons = dict.fromkeys(f"recovery {entry.files.recovery_id}: {entry.reason}" for entry in entries)
+    draw(screen, "The last writes in some of the old data may exist nowhere else:")
+    draw(screen, [hint_block(escape_unprintable(reason), label="- ") for reason in reasons])
+    prompter = Prompter(
+        invocation.stdin, screen, subject=session.cluster, cancellation=session.context.cancellation, retry_command=""
+    )
+    response = prompter.choose(f"Delete this data too, {_count(entries)}?", ("yes", "no"), default="no")
+    return cleanup.allowing(DeletionLoss.LAST_WRITES) if response == "yes" else cleanup
+
+
 def _deletion_page(entries: Sequence[CleanupEntry], warnings: Sequence[str], complete: Callable[[str], str]) -> Page:
     if entries:
         yield "To be deleted:", "strong"
-        yield map(_entry_lines, entries)
+        yield _entry_lines(entries)
         yield ""
     for warning in warnings:
         yield [hint_block(complete(warning), label="warning: ", style="doubtful"), ""]
 
 
 def _result_page(cleanup: Cleanup, complete: Callable[[str], str], *, is_dry_run: bool) -> Page:
-    kept_by_recovery: dict[str, list[CleanupEntry]] = defaultdict(list)
-    for entry in cleanup.kept:
-        kept_by_recovery[entry.files.recovery_id].append(entry)
-    for recovery_id, entries in kept_by_recovery.items():
-        yield f"Kept from recovery {recovery_id}:", "strong"
-        yield map(_entry_lines, entries)
-        yield [hint_block(complete(_combine_advice(entries))), ""]
+    if cleanup.kept:
+        yield "Kept:", "strong"
+        yield _entry_lines(cleanup.kept)
+        next_steps = [*(entry.remedy for entry in cleanup.kept), *(entry.discard_hint for entry in cleanup.kept)]
+        yield [hint_block(complete(hint(*dict.fromkeys(next_steps)))), ""]
     for node, problem in cleanup.unchecked.items():
         advice = "If the machine still exists, fix the access to it, and run this command again."
         text = hint(escape_unprintable(f"{node} was not checked, and may still have old data: {problem}"), advice)
@@ -127,23 +143,21 @@ def _result_page(cleanup: Cleanup, complete: Callable[[str], str], *, is_dry_run
     yield f"{deleted}, and {'would keep' if is_dry_run else 'kept'} {_count(cleanup.kept)}."
 
 
-def _combine_advice(entries: Sequence[CleanupEntry]) -> str:
-    """Return each remedy once. Members usually have equal data, so one import is enough to begin with."""
-    remedies = {entry.reason: entry.remedy for entry in reversed(entries)}
-    discard = next(filter(None, (entry.discard_hint for entry in entries)), "")
-    return hint(*dict.fromkeys(reversed(remedies.values())), discard)
-
-
-def _entry_lines(entry: CleanupEntry) -> Page:
-    files = entry.files
-    yield escape_unprintable(f"{format_size(files.size_bytes):>9}  {files.label}"), "whole"
-    reason = f"may be the only copy, because {entry.reason}" if entry.is_only_copy else entry.reason
-    yield hint_block(escape_unprintable(reason), label=" " * 11, style="bad" if entry.is_only_copy else "weak")
+def _entry_lines(entries: Sequence[CleanupEntry]) -> Page:
+    """List the items of each recovery together, and state each reason once."""
+    groups: dict[tuple[str, str], list[CleanupEntry]] = defaultdict(list)
+    for entry in entries:
+        groups[entry.files.recovery_id, entry.reason].append(entry)
+    for (_, reason), group in sorted(groups.items()):
+        for entry in group:
+            yield escape_unprintable(f"{format_size(entry.files.size_bytes):>9}  {entry.files.label}"), "whole"
+        style = "weak" if group[0].loss is DeletionLoss.NOTHING else "bad"
+        yield hint_block(escape_unprintable(reason), label=" " * 11, style=style)
 
 
 def _describe_deletion(entries: Sequence[CleanupEntry]) -> str:
-    only_copies = sum(entry.is_only_copy for entry in entries)
-    loss = f". For {only_copies} of them, no other copy is known" if only_copies else ""
+    losses = sum(entry.loss is not DeletionLoss.NOTHING for entry in entries)
+    loss = f". {losses} of them may have data that exists nowhere else" if losses else ""
     return f"{_count(entries)} will be permanently deleted{loss}"
 
 
@@ -165,6 +179,6 @@ def _entry_document(entry: CleanupEntry) -> OldFilesDocument:
         size_bytes=files.size_bytes,
         reason=escape_unprintable(entry.reason),
         snapshot_id=entry.snapshot_id or None,
-        may_be_only_copy=entry.is_only_copy,
+        may_be_only_copy=entry.loss is not DeletionLoss.NOTHING,
         next_step=hint(entry.remedy, entry.discard_hint),
     )

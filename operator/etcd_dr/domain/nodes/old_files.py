@@ -70,7 +70,6 @@ class OldFiles:
     is_blank: bool = False
     versions: tuple[str, ...] = ()
     modified_at: datetime | None = None
-    is_encrypted: bool = False
 
     @property
     def label(self) -> str:

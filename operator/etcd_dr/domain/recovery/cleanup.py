@@ -1,62 +1,49 @@
 """Decides whether the data that a recovery has left behind also exists elsewhere.
 
-Two kinds of evidence count. A higher revision alone proves nothing, because a restore bumps the revision.
-
-- Records. Another database has the last write of the old data, and agrees with it at every other sampled revision.
-- The journal. The recovery has kept the data, and the other database descends from the recovery's result. Only this
-  evidence outlasts the compaction of the last write.
+The journal is the evidence, because the recovery has compared the members' data and has recorded what it kept. The data
+itself is not read: a busy cluster compacts the records that could be compared within minutes. A higher revision alone
+proves nothing, because a restore bumps the revision.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from dataclasses import dataclass, field
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import datetime
+from enum import Enum, auto
 from pathlib import PurePosixPath
 
-from etcd_dr.domain.database import HashKv
+from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.nodes.leftover_data import RECOVERY_PATH_MARKER
 from etcd_dr.domain.nodes.old_files import OldFiles, OldKind
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.assessment import MemberVerdict
+from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
 from etcd_dr.domain.recovery.execution.journal import JournalProgress, RecoveryState, StepFacts
 from etcd_dr.domain.recovery.plan import MemberFact, Plan
-from etcd_dr.domain.recovery.record_samples import RecordSample, record_revision
 from etcd_dr.domain.recovery.reporting.report import ENCRYPTED_SUFFIX
-from etcd_dr.domain.recovery.undo import discarded_members
+from etcd_dr.domain.recovery.undo import DiscardedData, describe_discarded_data
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint
 
 
-@dataclass(frozen=True, slots=True)
-class DataSample:
-    """The newest and the oldest records of old data, after its WAL was applied. It has none if the data has no keys."""
+class DeletionLoss(Enum):
+    """What the deletion of an item can lose, which determines the consent that it needs."""
 
-    records: RecordSample = field(repr=False)  # Records can contain secrets.
-    hash_kv: HashKv | None
-
-    @property
-    def revision(self) -> int:
-        """The revision of the last write."""
-        return record_revision(max(self.records))
-
-    @property
-    def revisions(self) -> set[int]:
-        return set(map(record_revision, self.records))
-
-    def is_continued_by(self, other: RecordSample) -> bool:
-        """Return whether the database with the `other` records has every write of this data."""
-        common = self.records.keys() & other.keys()
-        return max(self.records) in common and all(self.records[key] == other[key] for key in common)
+    NOTHING = auto()
+    LAST_WRITES = auto()
+    """The writes at the end of data that exists elsewhere. A cluster that is always writing usually leaves some."""
+    ONLY_COPY = auto()
+    """Anything. The user must select the recovery."""
 
 
 @dataclass(frozen=True, slots=True)
 class CleanupEntry:
     """The decision about one item.
 
-    `snapshot_id` is the snapshot on which the decision depends, if any. `is_only_copy` is set if no other copy is known,
-    so that the item is deletable only if the user allows the loss. `remedy` makes it deletable without a loss.
+    `snapshot_id` is the snapshot on which the decision depends, if any. `remedy` makes the item deletable without a loss.
     """
 
     files: OldFiles
@@ -64,14 +51,19 @@ class CleanupEntry:
     reason: str
     remedy: str = ""
     snapshot_id: str = ""
-    is_only_copy: bool = False
+    loss: DeletionLoss = DeletionLoss.NOTHING
 
     @property
     def discard_hint(self) -> str:
-        if self.is_deletable or not self.is_only_copy:
+        if self.is_deletable or self.loss is DeletionLoss.NOTHING:
             return ""
+        if self.loss is DeletionLoss.LAST_WRITES:
+            return hint(
+                "If you do not need the last writes, delete them permanently:",
+                ShellCommand("etcd-dr recover clean --allow-data-loss"),
+            )
         return hint(
-            "If you do not need what this recovery has left, delete it permanently:",
+            f"If you do not need what recovery {self.files.recovery_id} has left, delete it permanently:",
             ShellCommand(f"etcd-dr recover clean {self.files.recovery_id} --allow-data-loss"),
         )
 
@@ -84,18 +76,22 @@ class EndedRecovery:
     progress: JournalProgress
 
     @property
+    def is_finished(self) -> bool:
+        return self.progress.state is RecoveryState.FINISHED
+
+    @property
     def ended_at(self) -> datetime:
         return self.progress.finished_at or self.plan.made_at
 
     @property
-    def final_snapshot_ids(self) -> set[str]:
-        taken = self._facts_of(steps.TakeSnapshot, without=self.plan.safety_snapshot_step)
-        last = taken[-1:] if self.plan.expected is None else taken  # A replacement also takes a snapshot first.
-        return {str(facts["snapshot_id"]) for facts in last if facts.get("snapshot_id")}
+    def discarded(self) -> DiscardedData:
+        return describe_discarded_data(self.plan, self.progress)
 
     @property
-    def can_be_undone(self) -> bool:
-        return self.progress.state is RecoveryState.FINISHED and bool(discarded_members(self.plan, self.progress))
+    def has_chosen_another_history(self) -> bool:
+        """Whether the recovery has rebuilt the cluster from a member that had diverged from the others."""
+        diverged = (member.name for member in self.plan.facts.members if member.verdict == MemberVerdict.FOREIGN)
+        return self.plan.method is RecoveryMethod.REBUILD and self.plan.chosen.target in diverged
 
     def replaced_files(self, node: str) -> set[str]:
         replacements = (step for step in self.plan.steps if isinstance(step, steps.ReplaceFiles) and step.node == node)
@@ -110,51 +106,163 @@ class EndedRecovery:
 
     def member_of(self, files: OldFiles) -> MemberFact | None:
         """Return the member whose data from before the recovery the files are, or are a copy of."""
-        if files.kind is not OldKind.DATA:
-            return None
         name = PurePosixPath(files.paths[0]).name.removesuffix(ENCRYPTED_SUFFIX).removesuffix(".tar")
         return next((member for member in self.plan.facts.members if member.node == (files.node or name)), None)
-
-    def has_dropped_v2_keys(self, files: OldFiles) -> bool:
-        """A new cluster has no keys in the v2 API, and neither has a snapshot."""
-        member = self.member_of(files)
-        return self.plan.expected is not None and member is not None and member.has_v2_keys
-
-    def has_kept(self, files: OldFiles) -> bool:
-        """Return whether the recovery has compared this data with the data that it kept, and has found no loss."""
-        plan = self.plan
-        member = self.member_of(files)
-        if member is None or self.progress.state is not RecoveryState.FINISHED or plan.chosen.loss != NO_LOSS:
-            return False
-        is_compared = member.verdict != MemberVerdict.FOREIGN and member.data not in ("empty", "unseen")
-        is_rebuilt = plan.method is RecoveryMethod.REBUILD and not plan.facts.has_quorum
-        return is_compared and self._is_unchanged(files) and (plan.method is RecoveryMethod.REPLACE or is_rebuilt)
-
-    def has_found_unused(self, files: OldFiles) -> bool:
-        """Return whether the files are only those that etcd creates if it starts but cannot join its cluster."""
-        member = self.member_of(files)
-        return member is not None and member.data == "empty" and self._is_unchanged(files)
-
-    def was_built_from(self, sample: DataSample) -> bool:
-        hash_kv = sample.hash_kv
-        if hash_kv is None or self.progress.state is not RecoveryState.FINISHED:
-            return False
-        sources = (*self._facts_of(steps.FetchSurvivor), *self._facts_of(steps.FetchSnapshot))
-        return any((facts.get("hash"), facts.get("revision")) == (hash_kv.hash, hash_kv.revision) for facts in sources)
 
     def is_ancestor_of(self, *, cluster_id: str | None, member_ids: Collection[str]) -> bool:
         """Return whether a cluster has an ID that only this recovery's result can have passed on.
 
         The other IDs are derived from the nodes' settings, so a cluster that starts again on empty disks has them too.
         """
-        expected = self.plan.expected
-        if expected is not None:
-            return bool(self._facts_of(steps.BuildData)) and cluster_id == expected.cluster_id
+        if self.plan.expected is not None:
+            return bool(self._facts_of(steps.BuildData)) and cluster_id == self.plan.expected.cluster_id
         return any(facts.get("member_id") in member_ids for facts in self._facts_of(steps.AddLearner))
 
-    def _is_unchanged(self, files: OldFiles) -> bool:
-        return files.modified_at is None or files.modified_at <= self.ended_at
+    def is_in_snapshot(self, snapshot: Snapshot) -> bool:
+        """Return whether the snapshot was taken of this recovery's result."""
+        member_ids = [member.id for member in snapshot.manifest.topology]
+        return self.is_ancestor_of(cluster_id=snapshot.summary.cluster_id, member_ids=member_ids)
 
-    def _facts_of(self, kind: type[steps.PlanStep], *, without: steps.PlanStep | None = None) -> list[StepFacts]:
-        done = (step for step in self.plan.steps if step.id in self.progress.done and step is not without)
-        return [self.progress.facts.get(step.id, {}) for step in done if isinstance(step, kind)]
+    def continues(self, earlier: EndedRecovery) -> bool:
+        """Return whether this recovery has kept the data with which the earlier one ended."""
+        plan = self.plan
+        result = earlier.plan.expected or earlier.plan.facts
+        if not self.is_finished or plan.made_at <= earlier.plan.made_at or plan.facts.cluster_id != result.cluster_id:
+            return False
+        if self.has_chosen_another_history:
+            return False
+        kept_revision = plan.source.revision if plan.source is not None else plan.highest_revision_seen
+        return (kept_revision or 0) >= earlier._last_revision
+
+    @property
+    def _last_revision(self) -> int:
+        verified = (facts.get("revision") for facts in self._facts_of(steps.VerifyClusterStep))
+        return max([self.plan.highest_revision_seen or 1, *(number for number in verified if isinstance(number, int))])
+
+    def _facts_of(self, kind: type[steps.PlanStep]) -> list[StepFacts]:
+        done = (step for step in self.plan.steps if step.id in self.progress.done and isinstance(step, kind))
+        return [self.progress.facts.get(step.id, {}) for step in done]
+
+
+@dataclass(frozen=True, slots=True)
+class CleanupRules:
+    """The state of a cluster with quorum.
+
+    `snapshots` are verified and trusted, oldest first. `undecryptable_ids` are those for which no key is available.
+    """
+
+    assessment: Assessment
+    recoveries: Mapping[str, EndedRecovery]
+    snapshots: Sequence[Snapshot]
+    undecryptable_ids: Collection[str] = ()
+
+    def decide(self, files: OldFiles) -> CleanupEntry:
+        recovery = self.recoveries.get(files.recovery_id)
+        if files.obstacle:
+            advice = "etcd-dr deletes only its own unused files. Resolve this, then run the command again."
+            return CleanupEntry(files, is_deletable=False, reason=files.obstacle, remedy=advice)
+        if recovery is None:
+            advice = "Specify the store or the --state-dir that has the recovery's journal."
+            return _only_copy(files, "the journal of its recovery was not found, so it may be unfinished", advice)
+        if not recovery.progress.state.is_terminal:
+            return _only_copy(files, "its recovery was never finished, although a later one was")
+        if reason := _describe_lack_of_data(files, recovery):
+            return CleanupEntry(files, is_deletable=True, reason=reason)
+        if files.kind is OldKind.FILE:
+            advice = "If you need the file, move it to another path."
+            return _only_copy(files, "it differs from the current file", advice)
+        if files.kind is OldKind.ABANDONED_DATA or not recovery.is_finished:
+            return _only_copy(files, "its recovery was interrupted, and it may have writes that the cluster lacks")
+        return self._decide_about_data(files, recovery)
+
+    def _decide_about_data(self, files: OldFiles, recovery: EndedRecovery) -> CleanupEntry:
+        plan = recovery.plan
+        member = recovery.member_of(files)
+        if files.modified_at is not None and files.modified_at > recovery.ended_at:
+            return _only_copy(files, "it was modified after the recovery")
+        if member is None or member.data == "unseen":
+            return _only_copy(files, "the recovery has not compared it with the cluster's data")
+        if member.data == "empty":
+            return CleanupEntry(files, is_deletable=True, reason="it has no keys")
+        if member.verdict == MemberVerdict.FOREIGN or recovery.has_chosen_another_history:
+            return _only_copy(files, "the members had different histories")
+        if member.has_v2_keys and plan.expected is not None:
+            return _only_copy(files, "it has keys in the v2 API, which no snapshot contains")
+        discarded = recovery.discarded
+        is_ahead = (member.revision or 0) > (discarded.highest_revision or 0)
+        if plan.facts.has_quorum and discarded.revisions and discarded.safety_snapshot_id and not is_ahead:
+            return self._compare_with_safety_snapshot(files, discarded)
+        return self._compare_with_result(files, recovery, member)
+
+    def _compare_with_safety_snapshot(self, files: OldFiles, discarded: DiscardedData) -> CleanupEntry:
+        snapshot_id = discarded.safety_snapshot_id
+        snapshot = next((snapshot for snapshot in self.snapshots if snapshot.summary.id == snapshot_id), None)
+        if snapshot is None:
+            return _only_copy(files, f"the stores have no verified and trusted safety snapshot {snapshot_id}")
+        if snapshot_id in self.undecryptable_ids:
+            advice = "Specify the private key of that snapshot with --identity."
+            return _only_copy(files, f"no available key decrypts the safety snapshot {snapshot_id}", advice)
+        later = (discarded.highest_revision or 0) - snapshot.summary.revision
+        if discarded.is_final and later <= 0:
+            return _has_copy(files, snapshot_id)
+        writes = format_count(later, "revision") if discarded.is_final else "any writes"
+        return _has_copy(files, snapshot_id, lacks=f"{writes} that the old cluster accepted during the recovery")
+
+    def _compare_with_result(self, files: OldFiles, recovery: EndedRecovery, member: MemberFact) -> CleanupEntry:
+        plan = recovery.plan
+        loss = plan.chosen.loss
+        is_rebuild = plan.method is RecoveryMethod.REBUILD
+        discarded = recovery.discarded.revisions
+        has_later_writes = member.node in discarded or (plan.facts.has_quorum and bool(discarded))
+        if has_later_writes or not (is_rebuild or loss.revisions == 0):
+            return _only_copy(files, f"the recovery has not kept all of its data (data loss: {loss.label})")
+        snapshot_id = self._find_result(recovery)
+        if snapshot_id is None:
+            return _only_copy(files, "neither the cluster nor a usable snapshot descends from its recovery")
+        if is_rebuild and plan.facts.has_quorum:
+            return _has_copy(files, snapshot_id, lacks="any writes that the old cluster accepted during the recovery")
+        # A running member has applied every write that it knows to be committed. Otherwise, its WAL can have more.
+        was_running = is_rebuild and member.verdict == MemberVerdict.ANSWERS
+        if loss == NO_LOSS or was_running or plan.method is RecoveryMethod.RESTORE:
+            return _has_copy(files, snapshot_id)
+        return _has_copy(files, snapshot_id, lacks=f"what the recovery has lost (data loss: {loss.label})")
+
+    def _find_result(self, recovery: EndedRecovery) -> str | None:
+        """Return "" if the cluster descends from the recovery, or else the ID of the newest snapshot that does, if any."""
+        line = [recovery]
+        for later in sorted(self.recoveries.values(), key=lambda other: other.plan.made_at):
+            if any(map(later.continues, line)):
+                line.append(later)
+        live = self.assessment
+        cluster_id = format_etcd_id(live.cluster_id) if live.cluster_id is not None else None
+        member_ids = [format_etcd_id(member.id) for member in live.members if member.id is not None]
+        if any(other.is_ancestor_of(cluster_id=cluster_id, member_ids=member_ids) for other in line):
+            return ""
+        usable = (
+            snapshot for snapshot in reversed(self.snapshots) if snapshot.summary.id not in self.undecryptable_ids
+        )
+        return next((s.summary.id for s in usable if any(other.is_in_snapshot(s) for other in line)), None)
+
+
+def _describe_lack_of_data(files: OldFiles, recovery: EndedRecovery) -> str:
+    """Return why the files have no content of their own, or an empty string if they may have some."""
+    if files.kind is OldKind.WORKING_COPY:
+        return "it is a working copy"
+    if files.is_blank:
+        return "it equals the current file" if files.kind is OldKind.FILE else "it has no data"
+    return "the recovery has changed only the settings for joining" if recovery.is_join_backup(files) else ""
+
+
+def _has_copy(files: OldFiles, snapshot_id: str, *, lacks: str = "") -> CleanupEntry:
+    reason = f"snapshot {snapshot_id} has its data" if snapshot_id else "the cluster has its data"
+    if not lacks:
+        return CleanupEntry(files, is_deletable=True, reason=reason, snapshot_id=snapshot_id)
+    reason = f"{reason}, except {lacks}"
+    return CleanupEntry(
+        files, is_deletable=False, reason=reason, snapshot_id=snapshot_id, loss=DeletionLoss.LAST_WRITES
+    )
+
+
+def _only_copy(files: OldFiles, cause: str, remedy: str = "") -> CleanupEntry:
+    reason = f"it may be the only copy, because {cause}"
+    return CleanupEntry(files, is_deletable=False, reason=reason, remedy=remedy, loss=DeletionLoss.ONLY_COPY)

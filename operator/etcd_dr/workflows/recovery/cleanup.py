@@ -13,41 +13,29 @@ from pathlib import Path
 
 from etcd_dr.concurrency import run_all
 from etcd_dr.domain.nodes.old_files import OldFiles, OldKind
-from etcd_dr.domain.recovery.assessment import Assessment
-from etcd_dr.domain.recovery.cleanup import CleanupEntry, DataSample, EndedRecovery
-from etcd_dr.domain.recovery.execution.journal import JournalProgress, RecoveryState
-from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.recovery.cleanup import CleanupEntry, CleanupRules, DeletionLoss, EndedRecovery
+from etcd_dr.domain.recovery.execution.journal import JournalProgress
+from etcd_dr.domain.snapshots.keys import needed_keys
 from etcd_dr.errors import Busy, Cancelled, EtcdDrError, NoUsableMember, RecoveryError, UsageError
 from etcd_dr.hints import ShellCommand, hint, problem_summary
 from etcd_dr.ports.control_plane import Node
 from etcd_dr.ports.files import Workspaces
 from etcd_dr.workflows.journal.lock import read_lock
-from etcd_dr.workflows.recovery.cleanup.decisions import CleanupRules
-from etcd_dr.workflows.recovery.cleanup.other_copies import OtherCopies
-from etcd_dr.workflows.recovery.cleanup.reading import NODE_TIMEOUT_SECONDS, sample_old_data
 from etcd_dr.workflows.recovery.inspection.assess import assess_cluster
 from etcd_dr.workflows.recovery.session import RecoverySession
 
+_NODE_TIMEOUT_SECONDS = 120.0
 _AGAIN_HINT = hint("To check again, run:", ShellCommand("etcd-dr recover clean"))
-
-
-@dataclass(frozen=True, slots=True)
-class ClusterState:
-    """A cluster in which old data may be deleted. `snapshots` are verified and trusted, oldest first."""
-
-    assessment: Assessment
-    snapshots: tuple[Snapshot, ...]
-    recoveries: Mapping[str, EndedRecovery]
-    store_problem: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Cleanup:
     """The decisions. `unchecked` has the problem of each node that could not be listed."""
 
-    state: ClusterState
+    state: CleanupRules
     entries: tuple[CleanupEntry, ...]
     unchecked: Mapping[str, str]
+    store_problem: str = ""
 
     @property
     def deletable(self) -> list[CleanupEntry]:
@@ -57,20 +45,27 @@ class Cleanup:
     def kept(self) -> list[CleanupEntry]:
         return [entry for entry in self.entries if not entry.is_deletable]
 
+    def allowing(self, *losses: DeletionLoss) -> Cleanup:
+        entries = (replace(e, is_deletable=True, remedy="") if e.loss in losses else e for e in self.entries)
+        return replace(self, entries=tuple(entries))
+
     @property
     def warnings(self) -> list[str]:
-        problem = self.state.store_problem
-        warnings = [f"no snapshot was compared, because the store cannot be read: {problem}"] if problem else []
+        problem = self.store_problem
+        warnings = [f"no snapshot counts as a copy, because the store cannot be read: {problem}"] if problem else []
         undo_inputs = (e.files for e in self.deletable if e.files.kind in (OldKind.DATA, OldKind.FILE))
         for recovery_id in dict.fromkeys(files.recovery_id for files in undo_inputs if not files.is_blank):
             recovery = self.state.recoveries.get(recovery_id)
-            if recovery is not None and recovery.can_be_undone:
-                has_safety_snapshot = recovery.plan.safety_snapshot_step is not None
-                result = (
-                    "can use only its safety snapshot, while that exists" if has_safety_snapshot else "is impossible"
-                )
-                warnings.append(f"without the old data of recovery {recovery_id}, `recover undo` {result}")
+            if recovery is not None and recovery.discarded.revisions:
+                warnings.append(self._describe_undo(recovery))
         return warnings
+
+    def _describe_undo(self, recovery: EndedRecovery) -> str:
+        subject = f"without the old data of recovery {recovery.plan.recovery_id}, `recover undo`"
+        snapshot_id = recovery.discarded.safety_snapshot_id
+        if all(snapshot.summary.id != snapshot_id for snapshot in self.state.snapshots):
+            return f"{subject} cannot return to the last state that the recovery discarded"
+        return f"{subject} can use only the safety snapshot {snapshot_id}, until retention deletes it"
 
 
 def plan_cleanup(
@@ -80,51 +75,34 @@ def plan_cleanup(
     id_prefix: str | None = None,
     allows_data_loss: bool = False,
 ) -> Cleanup:
-    """Decide about the old files of all recoveries, or of the one that `id_prefix` selects."""
-    if allows_data_loss and not id_prefix:
-        raise UsageError(
-            "--allow-data-loss requires a recovery ID",
-            next_step=hint(
-                "To list the old data of each recovery, run:", ShellCommand("etcd-dr recover clean --dry-run")
-            ),
-        )
-    state = _read_state(session)
-    nodes = _nodes(session)
+    """Decide about the old files of all recoveries, or of the one that `id_prefix` selects.
+
+    `allows_data_loss` covers an only copy only if its recovery is selected.
+    """
+    state, store_problem = _read_state(session)
     items, unchecked = _list_nodes(session, state)
     items += local_files
     if id_prefix:
         selected = _select_recovery(id_prefix, {*state.recoveries, *(files.recovery_id for files in items)})
         items = [files for files in items if files.recovery_id == selected]
-
-    tools = session.toolset()
-    keys = tools.available_keys
-
-    def read(files: OldFiles) -> DataSample:
-        with session.context.phase(f"reading {files.label}"):
-            return sample_old_data(files, nodes.get(files.node), tools)
-
-    rules = CleanupRules(
-        state.recoveries,
-        OtherCopies(state.assessment, nodes, state.snapshots, session.stores, tools),
-        read,
-        has_store=session.stores is not None,
-        lacks_identity=not (keys.recipients or keys.opaque_identities),
-    )
-    return Cleanup(state, tuple(rules.decide(items, allows_data_loss=allows_data_loss)), unchecked)
+    cleanup = Cleanup(state, tuple(map(state.decide, items)), unchecked, store_problem)
+    if allows_data_loss and id_prefix:
+        return cleanup.allowing(DeletionLoss.LAST_WRITES, DeletionLoss.ONLY_COPY)
+    return cleanup.allowing(DeletionLoss.LAST_WRITES) if allows_data_loss else cleanup
 
 
 def run_cleanup(session: RecoverySession, cleanup: Cleanup, workspaces: Workspaces) -> Cleanup:
     """Delete the deletable items. In the result, an item that could not be deleted is kept, with the reason."""
-    _raise_if_changed(cleanup, _read_state(session))
+    state, _ = _read_state(session)
+    _raise_if_changed(cleanup, state)
     nodes = _nodes(session)
     results = {}
-    # The local copies go first, because after an interruption they might no longer be checkable without a key.
-    for entry in sorted(cleanup.deletable, key=lambda entry: bool(entry.files.node)):
+    for entry in cleanup.deletable:
         session.context.raise_if_cancelled()
         files = entry.files
         try:
             if files.node:
-                nodes[files.node].remove_old_files(files, deadline=NODE_TIMEOUT_SECONDS)
+                nodes[files.node].remove_old_files(files, deadline=_NODE_TIMEOUT_SECONDS)
             else:
                 with workspaces.acquire(files.recovery_id) as workspace:
                     workspace.discard(Path(files.paths[0]))
@@ -155,7 +133,7 @@ def _read_recoveries(session: RecoverySession) -> dict[str, EndedRecovery]:
             entries = journal.entries(recovery_id)
             recoveries[recovery_id] = EndedRecovery(plan, JournalProgress.of(entries))
             last_activity[recovery_id] = entries[-1].at if entries else plan.made_at
-    finished = [recovery for recovery in recoveries.values() if recovery.progress.state is RecoveryState.FINISHED]
+    finished = [recovery for recovery in recoveries.values() if recovery.is_finished]
     unfinished = [
         recovery_id
         for recovery_id, recovery in recoveries.items()
@@ -177,7 +155,8 @@ def _read_recoveries(session: RecoverySession) -> dict[str, EndedRecovery]:
     return recoveries
 
 
-def _read_state(session: RecoverySession) -> ClusterState:
+def _read_state(session: RecoverySession) -> tuple[CleanupRules, str]:
+    """Return the state of the cluster, and the reason if the store cannot be read."""
     recoveries = _read_recoveries(session)
     ports = replace(session.assess_ports(), replay_members=None)
     result = assess_cluster(ports, session.cluster)
@@ -194,10 +173,13 @@ def _read_state(session: RecoverySession) -> ClusterState:
     catalog = result.catalog
     trusted = catalog.value.trusted if catalog.value is not None else ()
     snapshots = tuple(snapshot for snapshot in trusted if snapshot.is_verified and snapshot.read_failure is None)
-    return ClusterState(assessment, snapshots, recoveries, catalog.failure.message if catalog.failure else "")
+    missing_keys = needed_keys(snapshots, session.toolset().available_keys)
+    undecryptable_ids = {i for key in missing_keys if not key.opaque_identities for i in key.snapshot_ids}
+    state = CleanupRules(assessment, recoveries, snapshots, undecryptable_ids)
+    return state, catalog.failure.message if catalog.failure else ""
 
 
-def _list_nodes(session: RecoverySession, state: ClusterState) -> tuple[list[OldFiles], dict[str, str]]:
+def _list_nodes(session: RecoverySession, state: CleanupRules) -> tuple[list[OldFiles], dict[str, str]]:
     nodes = _nodes(session)
     unchecked = {}
     if session.target.talos is None:  # A recovery leaves nothing on a Talos node.
@@ -208,7 +190,7 @@ def _list_nodes(session: RecoverySession, state: ClusterState) -> tuple[list[Old
     def list_files(node: Node) -> Sequence[OldFiles] | EtcdDrError:
         replaced = {path for recovery in state.recoveries.values() for path in recovery.replaced_files(node.name)}
         try:
-            return node.list_old_files(sorted(replaced), deadline=NODE_TIMEOUT_SECONDS)
+            return node.list_old_files(sorted(replaced), deadline=_NODE_TIMEOUT_SECONDS)
         except Cancelled:
             raise
         except EtcdDrError as error:
@@ -233,7 +215,7 @@ def _select_recovery(id_prefix: str, recovery_ids: set[str]) -> str:
     return matches[0]
 
 
-def _raise_if_changed(cleanup: Cleanup, now: ClusterState) -> None:
+def _raise_if_changed(cleanup: Cleanup, now: CleanupRules) -> None:
     before = cleanup.state
     needed_ids = {entry.snapshot_id for entry in cleanup.deletable if entry.snapshot_id}
     change = ""
@@ -247,5 +229,5 @@ def _raise_if_changed(cleanup: Cleanup, now: ClusterState) -> None:
         raise RecoveryError(f"nothing was deleted, because {change} since the check", next_step=_AGAIN_HINT)
 
 
-def _revision(state: ClusterState) -> int:
+def _revision(state: CleanupRules) -> int:
     return max((member.revision or 0 for member in state.assessment.reachable_members), default=0)

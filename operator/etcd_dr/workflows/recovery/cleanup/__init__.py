@@ -1,1 +1,0 @@
-"""Deletes the old data that recoveries have left, if it also exists elsewhere."""
