@@ -186,7 +186,8 @@ def test_one_command_brings_back_the_applications_and_the_backups_of_two_lost_ma
     cluster.distribute_image(["cp2", "cp3"], site.network.directory / f"{RELEASE.name}-image-amd64.tar")
     root.allow_ssh_to(replacements, site.network)
     cluster.join("cp3")
-    cluster.point_api_name(replacements[0], at=replacements[0])
+    cluster.wait_for_api("cp3")
+    cluster.point_api_name(replacements[0], at=survivor)
     growth = root.run_in_terminal(f"{CREDENTIALS}\netcd-dr restore {FLAGS} --new-node cp2={replacements[0].address}")
     print(growth.output)
     assert growth.status == 0
