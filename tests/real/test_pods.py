@@ -779,7 +779,7 @@ def test_restores_from_the_url_of_a_copy_without_a_configuration(
 
 
 @pytest.mark.suite("pods-restore")
-def test_rollback_keeps_a_key_with_its_new_holder(pods_set: Callable[..., EtcdStatefulSet]) -> None:
+def test_rollback_and_its_undo_keep_a_key_with_its_new_holder(pods_set: Callable[..., EtcdStatefulSet]) -> None:
     """The final holders are read from the volume of a stopped pod."""
     etcd = pods_set(size=1)
 
@@ -790,11 +790,21 @@ def test_rollback_keeps_a_key_with_its_new_holder(pods_set: Callable[..., EtcdSt
     hold("former")
     assert etcd.run("snapshot", "save").returncode == 0
     hold("current")
+    etcd.etcdctl("etcd-0", "put", "/newer", "discarded")
 
     restore = etcd.run("restore", "--allow-data-loss", "--yes")
 
     assert restore.returncode == 0, restore.stderr
     assert etcd.kubectl("exec", "etcd-0", "--", "etcdctl", "get", "/leader").split() == ["/leader", "current"]
+
+    etcd.etcdctl("etcd-0", "put", "/newer", "since")
+    # The first undo has a safety snapshot. It saves none itself, so the second one must read the volume.
+    for flags, value in ((("--no-store-writes",), "discarded"), ((), "since")):
+        undo = etcd.run("recover", "undo", "--allow-data-loss", "--yes", *flags)
+
+        assert undo.returncode == 0, undo.stderr
+        assert etcd.kubectl("exec", "etcd-0", "--", "etcdctl", "get", "/newer").split() == ["/newer", value]
+        assert etcd.kubectl("exec", "etcd-0", "--", "etcdctl", "get", "/leader").split() == ["/leader", "current"]
 
 
 @pytest.mark.suite("pods-restore")

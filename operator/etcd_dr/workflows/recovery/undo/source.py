@@ -54,6 +54,10 @@ class OldCopy:
     description: str
     open: Callable[[], AbstractContextManager[Path]]
 
+    @classmethod
+    def of_file(cls, path: Path) -> OldCopy:
+        return cls(f"the copy {path}", lambda: nullcontext(path))
+
 
 @dataclass(slots=True)
 class UndoSources:
@@ -218,9 +222,9 @@ class UndoSearch:
         own_name = re.compile(rf"{re.escape(name)}(-[0-9a-f]{{12}})?(\.tar)?(\.age)?")
         for path in self.local_copies:
             if own_name.fullmatch(path.name):
-                yield OldCopy(f"the copy {path}", partial(nullcontext[Path], path))
+                yield OldCopy.of_file(path)
                 if (snapshot := path / "snapshot.db").is_file():
-                    yield OldCopy(f"the copy {snapshot}", partial(nullcontext[Path], snapshot))
+                    yield OldCopy.of_file(snapshot)
         recovery_id = self.discarded.undo.recovery_id
         if self.session.control_plane is not None and recovery_id in self.old_data.get(name, (recovery_id,)):
             export = partial(self._export, name)
