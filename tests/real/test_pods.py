@@ -784,7 +784,7 @@ def test_rollback_and_its_undo_keep_a_key_with_its_new_holder(pods_set: Callable
     etcd = pods_set(size=1)
 
     def hold(holder: str) -> None:
-        lease = etcd.kubectl("exec", "etcd-0", "--", "etcdctl", "lease", "grant", "3000").split()[1]
+        lease = f"{etcd.etcdctl('etcd-0', 'lease', 'grant', '3000')['ID']:x}"  # This waits for a new node's DNS.
         etcd.etcdctl("etcd-0", "put", "/leader", holder, f"--lease={lease}")
 
     hold("former")
