@@ -52,6 +52,13 @@ def test_dead_api_is_reported_with_the_option_to_use_instead(node: CommandLine) 
     assert "--store" in result.error["next_step"]
 
 
+def test_dead_api_does_not_stop_a_recovery_command(node: CommandLine) -> None:
+    result = node("recover", "status", environment={"XDG_STATE_HOME": str(node.directory)})
+
+    assert result.status == 0
+    assert "cannot be read from the Kubernetes API" in result.err
+
+
 @pytest.mark.parametrize("text", ["", "[", "users: [1]", "users: [{user: {client-key-data: '?'}}]"])
 def test_invalid_kubeconfig_is_reported(node: CommandLine, text: str) -> None:
     (node.directory / "admin.conf").write_text(text)
@@ -63,7 +70,17 @@ def test_invalid_kubeconfig_is_reported(node: CommandLine, text: str) -> None:
 
 
 @pytest.mark.usefixtures("stops_at_a_search")
-@pytest.mark.parametrize("command", ["status", "config show", f"snapshot prune --store {BUCKET}"])
+@pytest.mark.parametrize(
+    "command",
+    [
+        "status",
+        "config show",
+        "restore --dry-run",
+        "recover resume",
+        f"recover resume --cluster prod --store {BUCKET} --ssh-node cp1.invalid",
+        f"snapshot prune --store {BUCKET}",
+    ],
+)
 def test_searches(node: CommandLine, command: str) -> None:
     with pytest.raises(Searched):
         node(*command.split())
@@ -73,8 +90,8 @@ def test_searches(node: CommandLine, command: str) -> None:
 @pytest.mark.parametrize(
     ("command", "environment"),
     [
-        ("restore --dry-run", {}),
-        ("recover resume", {}),
+        ("restore --dry-run {directory}/backup.db", {}),
+        ("recover resume --store {directory}/store", {}),
         (f"recover status --store {BUCKET}&attempts=1&access_key_file=/missing&secret_key_file=/missing", {}),
         ("snapshot prune", {}),
         ("snapshot save {directory}/backup.db", {}),

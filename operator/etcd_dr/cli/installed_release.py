@@ -1,10 +1,9 @@
 """Decides whether a command on a control-plane node uses the settings of the installed release.
 
-- Without a store, only the commands that inspect or add backups use the release.
+- Without a store, only recoveries and the commands that inspect or add backups use the release.
 - If the user specifies the release's store and this machine has no credentials for it, other commands use it too. The
   commands in hints specify the store, so they work with the API, and without it once the credentials are exported.
-- A recovery never uses the release, and neither does its dry run. It stops the API server and can revert the release,
-  so it could not be resumed with the same settings.
+- A recovery hardly waits for the API, and runs without the release if it cannot be read.
 """
 
 from __future__ import annotations
@@ -50,12 +49,21 @@ class InstalledRelease:
     """The name of the store that the user has specified by its URL."""
 
     @property
+    def _store(self) -> StoreSection:
+        return self.config.store(self.selected_store or self.settings.cluster.store)
+
+    @property
+    def settings_missing_from_url(self) -> tuple[str, ...]:
+        """The store's settings that need a file which this machine has only in memory."""
+        values = dict(self._store.settings)
+        names = tuple(name for name in _SETTINGS_WITHOUT_THE_POD if values.get(name))
+        return (*names, "sse") if values.get("sse") == "customer" else names
+
+    @property
     def store_url(self) -> str:
         from etcd_dr.config.portable_url import placeholder_for, portable_url
 
-        store = self.config.store(self.selected_store or self.settings.cluster.store)
-        has_key_file = store.s3 is not None and store.s3.sse == "customer"
-        return portable_url(store, placeholder_for, without=(*_SETTINGS_WITHOUT_THE_POD, "sse" if has_key_file else ""))
+        return portable_url(self._store, placeholder_for, without=self.settings_missing_from_url)
 
     @property
     def note(self) -> str:
@@ -92,33 +100,48 @@ class InstalledRelease:
         return target
 
 
+def is_recovery_command(command: str) -> bool:
+    return command == "restore" or command.startswith("recover ")
+
+
 def is_node_kubeconfig(path: Path) -> bool:
     """Return whether the file is readable and belongs to a control-plane node, unlike a copy on a workstation."""
     return os.access(path, os.R_OK) and os.path.isdir(path.with_name("manifests"))  # noqa: PTH112
 
 
+def specified_store(options: GlobalOptions, environment: Mapping[str, str]) -> str:
+    return options.store or environment.get("ETCD_DR_STORE", "").strip()
+
+
+def specified_cluster(options: GlobalOptions, environment: Mapping[str, str]) -> str | None:
+    return options.cluster or environment.get("ETCD_DR_CLUSTER", "").strip() or None
+
+
+def may_use_release(
+    command: str, options: GlobalOptions, environment: Mapping[str, str], overrides: Config | None
+) -> bool:
+    """Return whether a command on a control-plane node looks for the release."""
+    if _selects_another_cluster(options, environment) or (overrides and (overrides.clusters or overrides.stores)):
+        return False
+    if location := specified_store(options, environment):
+        has_store = command in COMMANDS and Uses.STORE in COMMANDS[command].uses
+        return has_store and _bucket_without_credentials(location, environment) is not None
+    return command in _COMMANDS_WITHOUT_A_STORE or is_recovery_command(command)
+
+
 def find_installed_release(
     kubeconfig: Path, command: str, options: GlobalOptions, environment: Mapping[str, str], overrides: Config | None
 ) -> InstalledRelease | None:
-    """Return the release that applies to the command, if any. `overrides` has the settings from variables.
+    """Return the release for a command that `may_use_release`, if any. `overrides` has the settings from variables.
 
     Raises ConfigError if the command has no store because a release could not be read or chosen.
     """
-    if _selects_another_cluster(options, environment) or (overrides and (overrides.clusters or overrides.stores)):
-        return None
-    store = None
-    if location := options.store or environment.get("ETCD_DR_STORE", "").strip():
-        store = _bucket_without_credentials(location, environment) if _accepts_credentials(command) else None
-        if store is None:
-            return None
-    elif command not in _COMMANDS_WITHOUT_A_STORE:
-        return None
-
     from etcd_dr.wiring.release_search import find_release  # The kubernetes library takes a second to load.
 
-    cluster = options.cluster or environment.get("ETCD_DR_CLUSTER", "").strip() or None
+    store = _bucket_without_credentials(specified_store(options, environment), environment)
+    cluster = specified_cluster(options, environment)
     try:
-        settings = find_release(kubeconfig, cluster=cluster, store=store)
+        settings = find_release(kubeconfig, cluster=cluster, store=store, is_urgent=is_recovery_command(command))
     except ConfigError:
         if store is None:
             raise
@@ -128,18 +151,18 @@ def find_installed_release(
 
 def _selects_another_cluster(options: GlobalOptions, environment: Mapping[str, str]) -> bool:
     has_variable = any(environment.get(name) for name in _VARIABLES_FOR_ANOTHER_CLUSTER)
-    return has_variable or not _OPTIONS_FOR_ANOTHER_CLUSTER.isdisjoint(options.specified())
-
-
-def _accepts_credentials(command: str) -> bool:
-    is_recovery = command == "restore" or command.startswith("recover ")
-    return not is_recovery and command in COMMANDS and Uses.STORE in COMMANDS[command].uses
+    selectors = _OPTIONS_FOR_ANOTHER_CLUSTER.intersection(options.specified())
+    if options.cluster and options.store:  # A recovery adds the nodes that it has found to the commands that it prints.
+        selectors -= {"ssh_node"}
+    return has_variable or bool(selectors)
 
 
 def _bucket_without_credentials(location: str, environment: Mapping[str, str]) -> StoreSection | None:
     from etcd_dr.config.chart_credentials import has_credentials
     from etcd_dr.config.stores.argument import parse_store_url
 
+    if not location:
+        return None
     try:
         store = parse_store_url(location)
     except ValueError:

@@ -21,7 +21,15 @@ import click
 from etcd_dr.cli.command import ProgramCall
 from etcd_dr.cli.global_options import GlobalOptions
 from etcd_dr.cli.hint_completion import HintCompleter, SpecifiedBackup, has_configuration
-from etcd_dr.cli.installed_release import InstalledRelease, find_installed_release, is_node_kubeconfig
+from etcd_dr.cli.installed_release import (
+    InstalledRelease,
+    find_installed_release,
+    is_node_kubeconfig,
+    is_recovery_command,
+    may_use_release,
+    specified_cluster,
+    specified_store,
+)
 from etcd_dr.cli.output import (
     Document,
     LongDocument,
@@ -39,7 +47,7 @@ from etcd_dr.cli.progress import NoProgress, StoreFallbackPrinter, StoreRetryPri
 from etcd_dr.config.variables import RESERVED_VARIABLES
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, UsageError
-from etcd_dr.hints import hint
+from etcd_dr.hints import ShellCommand, format_flags, hint
 
 if TYPE_CHECKING:
     from etcd_dr.config.model import Config, EncryptionSection
@@ -65,6 +73,8 @@ class _InvocationCache:
     config: Config | None = None
     release: InstalledRelease | None = None
     release_error: ConfigError | None = None
+    lacks_release: bool = False
+    hides_store: bool = False
     target: Target | None = None
     target_with_endpoints: Target | None = None
     has_run_detection: bool = False
@@ -90,8 +100,8 @@ class Invocation:
     )
     """The state of each store by cluster and store name, because a command can open its stores more than once."""
     command_name: str = ""
-    has_file_argument: bool = False
-    """Whether the command reads or writes a backup file instead of the cluster's store."""
+    parameters: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
+    """The command's own arguments and options."""
     _cache: _InvocationCache = field(default_factory=_InvocationCache, repr=False, compare=False)
 
     def with_cluster(self, name: str) -> Invocation:
@@ -124,9 +134,12 @@ class Invocation:
     @property
     def hints(self) -> HintCompleter:
         options = self.options.specified()
-        release = self._cache.release
+        if (release := self._cache.release) is not None:
+            options = release.hint_options(options)
+        if self._cache.hides_store:
+            options = {name: value for name, value in options.items() if name != "store"}
         return HintCompleter(
-            release.hint_options(options) if release is not None else options,
+            options,
             etcdctl_flags=self._etcdctl_flags(),
             has_endpoints_variable="ETCDCTL_ENDPOINTS" in self.environment,
             flags_by_command=dict.fromkeys(_PLANNING_COMMANDS, self._cache.new_node_flags)
@@ -138,6 +151,7 @@ class Invocation:
 
     def remove_store_from_hints(self) -> None:
         self.options.store = None
+        self._cache.hides_store = True
 
     def add_backup_to_hints(self, argument: str, *, snapshot_id: str) -> None:
         self._cache.backup = SpecifiedBackup(shlex.quote(argument), snapshot_id)
@@ -267,9 +281,16 @@ class Invocation:
         self.config()
         return self._cache.release_error
 
+    @property
+    def lacks_release(self) -> bool:
+        """Whether the command has looked for an installed release, and runs without one."""
+        self.config()
+        return self._cache.lacks_release
+
     def installed_cluster_name(self) -> str | None:
         """Return the name that `status` would take from the installed release, for a command that needs no store."""
-        if (kubeconfig := self._release_kubeconfig()) is None:
+        kubeconfig = self._release_kubeconfig()
+        if kubeconfig is None or not may_use_release("status", self.options, self.environment, None):
             return None
         try:
             release = find_installed_release(kubeconfig, "status", self.options, self.environment, None)
@@ -279,21 +300,59 @@ class Invocation:
 
     def _release_kubeconfig(self) -> Path | None:
         kubeconfig = self.process.admin_kubeconfig
-        if kubeconfig is None or self.has_file_argument or self.config_file or not is_node_kubeconfig(kubeconfig):
+        if kubeconfig is None or _has_file_argument(self.parameters) or self.config_file:
             return None
-        return kubeconfig
+        return kubeconfig if is_node_kubeconfig(kubeconfig) else None
 
     def _find_release(self, overrides: Config | None) -> None:
-        if (kubeconfig := self._release_kubeconfig()) is None:
+        kubeconfig = self._release_kubeconfig()
+        if kubeconfig is None or not may_use_release(self.command_name, self.options, self.environment, overrides):
             return
+        release = None
         try:
             release = find_installed_release(kubeconfig, self.command_name, self.options, self.environment, overrides)
         except ConfigError as error:
             self._cache.release_error = error
-            return
+        if is_recovery_command(self.command_name):
+            release = self._match_local_journal(release, overrides)
         self._cache.release = release
+        self._cache.lacks_release = release is None
         if release is not None:
             self.note(escape_unprintable(release.note))
+
+    def _match_local_journal(
+        self, release: InstalledRelease | None, overrides: Config | None
+    ) -> InstalledRelease | None:
+        """Return the release, unless the command is about a recovery that this machine has run without it."""
+        from etcd_dr.cli.local_recoveries import cluster_of_local_recovery, default_state_dir
+        from etcd_dr.domain.layout import DEFAULT_CLUSTER_NAME
+
+        if specified_cluster(self.options, self.environment) or specified_store(self.options, self.environment):
+            return release
+        specified_dir = self.parameters.get("state_dir")
+        try:
+            state_dir = specified_dir or (overrides and overrides.state_dir) or default_state_dir(self.environment)
+        except ConfigError:  # The command reports it.
+            return release
+        id_prefix = self.parameters.get("recovery_id") or ""
+        cluster = cluster_of_local_recovery(state_dir, self.command_name, id_prefix)
+        if release is None:
+            self.options.cluster = None if cluster == DEFAULT_CLUSTER_NAME else cluster
+            return None
+        name = release.settings.cluster.name
+        if cluster != DEFAULT_CLUSTER_NAME or cluster == name:
+            return release
+        flags = format_flags({"--cluster": name, "--state-dir": specified_dir})
+        self.note(
+            hint(
+                escape_unprintable(
+                    f"not using the store of the release {release.settings.release} ({release.store_url}), because "
+                    "this machine has run the recovery without it. To use that store and its recoveries instead, run:"
+                ),
+                ShellCommand(f"etcd-dr {self.command_name}{flags}"),
+            )
+        )
+        return None
 
     @property
     def config_file(self) -> Path | None:
@@ -394,6 +453,7 @@ class Invocation:
         UsageError or ConfigError.
         """
         if self._cache.target is None:
+            self.config()  # Loading can select the cluster of a local recovery.
             self._cache.target = self._resolve_target(self.options.specified(), self.environment)
         target = self._cache.target
         if queries_members and target.discovery is not None:
@@ -578,7 +638,7 @@ def pass_invocation(handler: Callable[Concatenate[Invocation, P], R]) -> Callabl
             call.options,
             call.process,
             command_name=call.command.name if call.command else "",
-            has_file_argument=_has_file_argument(click.get_current_context().params),
+            parameters=click.get_current_context().params,
         )
         with invocation.cleanup:
             try:

@@ -7,9 +7,8 @@ from pathlib import Path
 
 from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.invocation import Invocation
-from etcd_dr.cli.recovery.session_setup import default_state_dir
+from etcd_dr.cli.local_recoveries import default_state_dir, local_clusters
 from etcd_dr.config.target import Target
-from etcd_dr.domain.layout import is_cluster_name
 from etcd_dr.domain.recovery.execution.status import MonitoredRecoveryState
 from etcd_dr.domain.status import RecoveryNotice
 from etcd_dr.errors import ConfigError
@@ -28,8 +27,8 @@ def find_recovery(
     """Return the cluster's unfinished recovery. `archive` is None if no store can be read."""
     state_dir = _state_dir(invocation, target)
     known_name = archive.cluster if archive is not None else target.name
-    # A recovery does not use the installed release, so it may have been started under another name, or without a store.
-    other_names = _local_clusters(state_dir) if not known_name or invocation.release is not None else []
+    # While the API was down, a recovery may have been started under another name, or without a store.
+    other_names = local_clusters(state_dir) if not known_name or invocation.release is not None else []
     for cluster in dict.fromkeys(filter(None, [known_name, *other_names])):
         is_known = cluster == known_name
         local = recovery_journal(None, cluster, state_dir=state_dir) if state_dir is not None else None
@@ -51,15 +50,6 @@ def _state_dir(invocation: Invocation, target: Target) -> Path | None:
         return target.state_dir or default_state_dir(invocation.environment)
     except ConfigError:  # The user has no home directory.
         return None
-
-
-def _local_clusters(state_dir: Path | None) -> list[str]:
-    """Return the clusters with a local journal. Without a store, the name that a recovery used is unknown."""
-    try:
-        names = [path.name for path in state_dir.iterdir()] if state_dir is not None else []
-    except OSError:
-        return []
-    return sorted(filter(is_cluster_name, names))
 
 
 def _next_step(hints: HintCompleter, recovery: UnfinishedRecovery) -> str:

@@ -20,6 +20,9 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.release_settings import ReleaseReader, ReleaseSettings
 
 SEARCH_SECONDS = 5.0
+URGENT_SEARCH_SECONDS = 3.0
+FIRST_RESPONSE_SECONDS = 1.0
+"""How long an urgent search waits for a sign of life. Without etcd, an API server accepts requests and then hangs."""
 _URL = re.compile(r"https?://[^\s,\"']+")
 _SPECIFY_STORE = (
     "Export the store's credentials, and specify the store with --store s3://BUCKET/PREFIX (or az://, gs:// or "
@@ -27,28 +30,35 @@ _SPECIFY_STORE = (
 )
 
 
-def find_release(kubeconfig: Path, *, cluster: str | None, store: StoreSection | None) -> ReleaseSettings | None:
+def find_release(
+    kubeconfig: Path, *, cluster: str | None, store: StoreSection | None, is_urgent: bool = False
+) -> ReleaseSettings | None:
     """Return the settings of the only matching cluster, or None if no release is installed.
 
     `cluster` and `store` restrict the search. Raises ConfigError if there are several matches, if a release cannot be
-    used, or if the search fails or takes longer than `SEARCH_SECONDS`.
+    used, or if the search fails or takes too long.
     """
+    seconds = URGENT_SEARCH_SECONDS if is_urgent else SEARCH_SECONDS
     try:
-        return start_call(_search, kubeconfig, cluster, store).result(SEARCH_SECONDS)
+        return start_call(_search, kubeconfig, cluster, store, is_urgent=is_urgent).result(seconds)
     except TimeoutError:
-        reason = f"no response within {SEARCH_SECONDS:.0f} s"
+        reason = f"no response within {seconds:.0f} s"
     except KubernetesError as error:
         reason = error.message.partition(": ")[2] or error.message
     raise _error(f"the installed release cannot be read from the Kubernetes API: {reason}")
 
 
-def _search(kubeconfig: Path, name: str | None, store: StoreSection | None) -> ReleaseSettings | None:
+def _search(
+    kubeconfig: Path, name: str | None, store: StoreSection | None, *, is_urgent: bool
+) -> ReleaseSettings | None:
     addresses = _etcd_addresses(kubeconfig.with_name("manifests"))
     try:
         api = open_node_api(kubeconfig)
     except ConfigError as error:
         raise _error(f"the installed release cannot be read: {error.message}") from error
     with closing(api):
+        if is_urgent:
+            api.get("/api/v1/namespaces", seconds=FIRST_RESPONSE_SECONDS, limit="1")
         releases = list_releases(api)
         trusted = [release for release in releases if release.is_trusted()]
         matches: list[tuple[ReleaseReader, ClusterSection]] = []

@@ -19,9 +19,9 @@ from etcd_dr.cli import program
 from etcd_dr.cli.command import ProgramCall
 from etcd_dr.cli.global_options import GlobalOptions
 from etcd_dr.cli.invocation import Invocation, confirm
+from etcd_dr.cli.local_recoveries import default_state_dir
 from etcd_dr.cli.process import Process, StopHandler, cancel_on_signals, read_user_input, whoami
 from etcd_dr.cli.program import execute
-from etcd_dr.cli.recovery.session_setup import default_state_dir
 from etcd_dr.cli.snapshot_facts import SnapshotFactsReader
 from etcd_dr.errors import Busy, Cancelled, ConfigError, StoreUnreachable, UsageError
 

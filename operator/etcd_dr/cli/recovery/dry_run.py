@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 
 from etcd_dr.cli.invocation import Invocation
@@ -12,8 +13,9 @@ from etcd_dr.documents.kit import CheckDocument, CheckResult
 from etcd_dr.documents.recovery import RestoreDryRunDocument
 from etcd_dr.documents.reprovision import ReprovisionStatusDocument
 from etcd_dr.domain.findings import Finding, worst_severity
+from etcd_dr.domain.readiness.kit import warning_check
 from etcd_dr.domain.readiness.reprovision import ReprovisionStatus, evaluate_reprovision, without_usable_snapshot
-from etcd_dr.hints import hint, problem_advice, problem_summary
+from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
 from etcd_dr.workflows.readiness.settings import remote_stores
 from etcd_dr.workflows.recovery.restore import RestoreChecks
 from etcd_dr.workflows.recovery.session import RecoverySession
@@ -27,7 +29,7 @@ _VERDICTS = {
 
 def print_dry_run(invocation: Invocation, session: RecoverySession, result: RestoreChecks, *, verbose: bool) -> int:
     """Print the checks, and return the exit status."""
-    checks = [_format_check(check, invocation) for check in result.checks]
+    checks = [_format_check(check, invocation) for check in (*result.checks, *_check_outage(invocation))]
     reprovision = _evaluate_reprovision(session, result)
     document = RestoreDryRunDocument(
         cluster=session.cluster,
@@ -40,6 +42,23 @@ def print_dry_run(invocation: Invocation, session: RecoverySession, result: Rest
     is_stored = result.verified is not None and not session.backup_id
     invocation.print_result(document, _page(invocation, document, reprovision if is_stored else None, verbose=verbose))
     return worst_severity(checks).exit_status
+
+
+def _check_outage(invocation: Invocation) -> Iterator[Finding]:
+    """Warn that the dry run has used settings that are unavailable while the Kubernetes API is down."""
+    if (release := invocation.release) is None:
+        return
+    files = ", ".join(release.settings_missing_from_url)
+    yield warning_check(
+        "outage",
+        "the store's settings and credentials came from the Kubernetes API, which is down in an outage",
+        hint(
+            "Keep the store's credentials and the following command outside the cluster.",
+            f"Add these settings to the store's URL: {files}." if files else "",
+            "To test them, export the credentials and run:",
+            ShellCommand("etcd-dr restore --dry-run"),
+        ),
+    )
 
 
 def _page(

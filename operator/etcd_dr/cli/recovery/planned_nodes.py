@@ -46,7 +46,7 @@ def complete_report_command(
     invocation: Invocation, plan: Plan, command: str, *, state_dir_flags: Sequence[str] = ()
 ) -> str:
     """Complete a command for the report of a finished recovery."""
-    options = invocation.options.specified() | _remaining_nodes(invocation, plan)
+    options = {**invocation.hints.global_options, **_remaining_nodes(invocation, plan)}
     options.pop("ssh_option", None)  # The report is stored unencrypted, and a ProxyCommand can contain a password.
     flags = dict.fromkeys(("recover undo", "recover clean", "recover status"), state_dir_flags)
     return replace(invocation.hints, global_options=options, flags_by_command=flags).complete_command(command)

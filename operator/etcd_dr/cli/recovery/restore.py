@@ -83,7 +83,10 @@ def restore(invocation: Invocation, options: RestoreOptions) -> int:
     require_confirmation(invocation, options, has_source=backup is not None)
     command = f"etcd-dr restore{options.format_args()}"
     request = RestoreRequest(choice=choice, command=command, yes=options.yes, is_dry_run=options.dry_run)
-    with open_restore_session(invocation, options, backup=backup) as session:
+    # The user has not asked for the release's store, so a repair from the members' own data must not depend on it.
+    has_implicit_store = invocation.release is not None and invocation.release.selected_store is None
+    is_store_optional = has_implicit_store and choice.options.selector is None and not options.dry_run
+    with open_restore_session(invocation, options, backup=backup, is_store_optional=is_store_optional) as session:
         if session.backup_id:
             choice = parse_plan_choice(replace(options, snapshot=session.backup_id), now=datetime.now(UTC))
             request = replace(request, choice=choice)

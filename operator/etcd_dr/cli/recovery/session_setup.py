@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import os
 import shlex
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from enum import Enum, auto
@@ -15,12 +14,14 @@ from etcd_dr.cli.cluster_access import open_selected_store, resolve_cluster_name
 from etcd_dr.cli.foreign_backups import describe_foreign_backups
 from etcd_dr.cli.hint_completion import HintCompleter
 from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.local_recoveries import default_state_dir
 from etcd_dr.cli.nearby_clusters import find_snapshots_nearby, suggest_clusters
 from etcd_dr.cli.output import Screen
 from etcd_dr.cli.platforms import platform_cli
-from etcd_dr.cli.process import cancel_on_signals, home_directory, whoami
+from etcd_dr.cli.process import cancel_on_signals, whoami
 from etcd_dr.cli.progress import create_progress
 from etcd_dr.cli.recovery.backup_source import open_backup_source
+from etcd_dr.cli.recovery.lost_release import continues_without_release, open_store_if_readable
 from etcd_dr.cli.recovery.planned_nodes import complete_report_command
 from etcd_dr.config.node_flags import parse_nodes, with_new_nodes
 from etcd_dr.config.target import Target
@@ -244,7 +245,11 @@ def _discover_nodes(
 def _open_store(
     invocation: Invocation, target: Target, context: Context, stack: ExitStack, *, is_optional: bool
 ) -> tuple[Target, ObjectStore | None]:
+    if continues_without_release(invocation, target):
+        return stack.enter_context(open_store_if_readable(invocation, target, context))
     if target.store is None:
+        if (error := invocation.release_error) is not None:
+            invocation.note(f"note: {error.message}")
         return target, None
     if is_optional:
         return _open_optional_store(invocation, target, context, stack)
@@ -306,14 +311,6 @@ def _add_flags_to_hints(state_dir_flags: Sequence[str], resume_flags: Sequence[s
         flags_by_command["recover undo"] = flags_by_command["recover run"]
         error.next_step = HintCompleter(flags_by_command=flags_by_command).complete(error.next_step)
         raise
-
-
-def default_state_dir(environment: Mapping[str, str]) -> Path:
-    """Return the default state directory, following the XDG Base Directory Specification. Raises ConfigError."""
-    state_home = environment.get("XDG_STATE_HOME", "")
-    if os.path.isabs(state_home):  # noqa: PTH117 - the value is a string
-        return Path(state_home) / "etcd-dr"
-    return home_directory(next_step="Specify a persistent directory with --state-dir DIR") / ".local/state/etcd-dr"
 
 
 def _resolve_cluster_name(target: Target, store: ObjectStore | None, context: Context, search: NodeSearch) -> str:

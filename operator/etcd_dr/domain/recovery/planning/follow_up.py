@@ -16,6 +16,7 @@ from collections.abc import Iterator, Mapping, Sequence, Set
 
 from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.layout import DEFAULT_CLUSTER_NAME
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
 from etcd_dr.domain.recovery.planning.new_cluster import NewClusterSpec, NewMembers
 from etcd_dr.domain.recovery.planning.step_list import StepList
@@ -71,10 +72,12 @@ def follow_up_tasks(
     if new_machines:
         tasks += rules.new_machine_tasks(assessment, new_machines)
     if not is_store_available and any(isinstance(step, AcceptClusterId) for step in plan):
+        # Without a store, the cluster's real name may be unknown. The store or the installed release then provides it.
+        flag = "" if cluster == DEFAULT_CLUSTER_NAME else f" --cluster {cluster}"
         tasks.append(
             hint(
                 "If the cluster has a store that this plan did not use, make it accept the new cluster ID:",
-                ShellCommand(f"etcd-dr snapshot save --cluster {cluster} --accept-new-cluster-id"),
+                ShellCommand(f"etcd-dr snapshot save{flag} --accept-new-cluster-id"),
             )
         )
     if any(m.cause is Cause.NO_SPACE for m in assessment.members):
