@@ -94,6 +94,37 @@ def test_manual_snapshot_does_not_hide_a_stopped_operator(operator: OperatorHarn
     assert status_with_only_the_store(operator).backups is BackupState.STOPPED
 
 
+def test_cron_job_that_has_replaced_the_operator_is_not_held_to_its_schedule(operator: OperatorHarness) -> None:
+    for _ in range(3):
+        operator.clock.advance(DAY + 10 * MINUTE)
+        operator.take_snapshot()
+    operator.clock.advance(5 * HOUR)
+
+    status = status_with_only_the_store(operator)
+
+    assert (status.backups, status.severity) == (BackupState.UNSCHEDULED, Severity.WARNING)
+    assert not status.health.by_code("operator.absent")
+
+
+@pytest.mark.parametrize("cron", ["0 0 1 */3 *", "0 9 * * 1-5"])
+def test_pause_in_the_schedule_raises_no_alarm_and_keeps_the_record(operator: OperatorHarness, cron: str) -> None:
+    schedule = ScheduleSection(cron=cron)
+    operator.configure(schedule=schedule)
+    slots = schedule.for_cluster("prod")
+    pause = slots.next_after(operator.clock.now()) - operator.clock.now()
+    for _ in range(50):  # Run the slots until one is followed by a pause.
+        operator.clock.advance(pause.total_seconds() - HOUR)
+        operator.run_next_slot()
+        if (pause := slots.next_after(operator.clock.now()) - operator.clock.now()) > timedelta(days=2):
+            break
+    operator.clock.advance(pause.total_seconds() - HOUR)
+    assert status_with_only_the_store(operator).backups is BackupState.CURRENT
+
+    operator.take_snapshot()
+
+    assert status_with_only_the_store(operator).backups is BackupState.CURRENT
+
+
 def test_slot_that_a_manual_snapshot_has_completed_is_not_missed(operator: OperatorHarness) -> None:
     operator.clock.advance(HOUR)
     operator.take_snapshot()
@@ -148,7 +179,9 @@ def test_schedule_of_an_older_operator_is_unknown(operator: OperatorHarness) -> 
     assert (status.backups, status.severity) == (BackupState.UNKNOWN, Severity.UNKNOWN)
 
 
-@pytest.mark.parametrize("change", [{"cron": "never"}, {"time_zone": "Mars/Olympus"}, {"rpo_seconds": 1e300}])
+@pytest.mark.parametrize(
+    "change", [{"cron": "never"}, {"cron": "0 0 30 2 *"}, {"time_zone": "Mars/Olympus"}, {"rpo_seconds": 1e300}]
+)
 def test_invalid_recorded_settings_make_the_schedule_unknown(
     operator: OperatorHarness, change: dict[str, object]
 ) -> None:
@@ -157,6 +190,7 @@ def test_invalid_recorded_settings_make_the_schedule_unknown(
     operator.store.add_object(operator.layout.manifest(manifest.snapshot_id), canonical_json(edited))
 
     assert status_with_only_the_store(operator).backups is BackupState.UNKNOWN
+    operator.take_snapshot()
 
 
 def test_retired_store_is_not_current_and_asks_for_no_snapshot(operator: OperatorHarness) -> None:

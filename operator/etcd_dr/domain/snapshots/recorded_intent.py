@@ -8,17 +8,20 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
+from cronsim import CronSimError
+
 from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.intent import IntendedSize, OperatorSettings
 from etcd_dr.domain.snapshots.manifest import Manifest
+from etcd_dr.domain.snapshots.schedule import CronSchedule
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 _SEARCHED_SNAPSHOTS = 5
 """How many of the newest manifests are read. Only earlier releases and disaster copies omit the records."""
 _BASELINE_PERIOD = timedelta(days=30)
 """How far back the member lists count in a store whose snapshots do not record the intended size."""
-_OPERATOR_EXPIRY = timedelta(days=35)
-"""How long other writers repeat the settings of an operator that takes no snapshots. It exceeds a monthly schedule."""
+_OPERATOR_EXPIRY = timedelta(days=2)
+"""How long after an operator's first missed slot other writers repeat its settings. A cron job may have replaced it."""
 _REPLACEMENT_PERIOD = timedelta(hours=1)
 
 
@@ -30,10 +33,20 @@ def with_intent(
         return manifest.replace(operator=operator, intended_size=_size_after(None, manifest) if accepts_size else None)
     catalog = catalog.around(manifest.ancestry.parent or "")
     recorded = recorded_operator(catalog)
-    if operator is None and recorded is not None and manifest.taken_at - recorded.at < _OPERATOR_EXPIRY:
+    if operator is None and recorded is not None and manifest.taken_at - _next_slot(recorded) < _OPERATOR_EXPIRY:
         operator = recorded
     size = _size_after(None if accepts_size else intended_size(catalog), manifest)
     return manifest.replace(operator=operator, intended_size=size)
+
+
+def _next_slot(settings: OperatorSettings) -> datetime:
+    """Return when the operator's next snapshot was due, or the time of its last one if that is unknown."""
+    if settings.cron is None:
+        return settings.at
+    try:
+        return CronSchedule(settings.cron, settings.time_zone, name="").next_after(settings.at)
+    except (CronSimError, ValueError, LookupError, OSError, StopIteration):  # The record is not validated.
+        return settings.at
 
 
 def recorded_operator(catalog: Catalog) -> OperatorSettings | None:
