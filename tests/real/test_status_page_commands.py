@@ -111,19 +111,19 @@ def test_commands_with_nodes_run_and_end_each_outage(reader: PageReader) -> None
 @pytest.mark.parametrize("reader", ["endpoints"], indirect=True)
 def test_commands_with_only_endpoints_run_and_a_failed_dry_run_changes_the_verdict(reader: PageReader) -> None:
     page = reader.wait_for("No nodes are configured")
-    [dry_run] = [command for command in commands_on(page) if " restore " in command]
-    reader.run_all([command for command in commands_on(page, without=_SIGNING) if command != dry_run])
+    reader.run_all(commands_on(page, without=_SIGNING))
 
     for member, headline in (("m3", "One member"), ("m2", "Quorum lost"), ("m1", "No member is responding")):
         reader.nodes.stop(member)
         page = reader.wait_for(f"<title>{headline}")
-        reader.run_all([command for command in commands_on(page, without=_SIGNING) if command != dry_run])
+        reader.run_all(commands_on(page, without=_SIGNING))
     assert re.findall(r"<b>(\S+)</b> not responding", page) == ["m1", "m2", "m3"]
 
-    assert reader.paste(dry_run).status == 2
+    assess = next(command for command in commands_on(page) if " recover assess " in command)
+    assert reader.paste(assess.replace(" recover assess ", " restore --dry-run ")).status == 2
     page = reader.wait_for('<dd class="answer no">')
     assert "<dd>everything" not in page
-    reader.run_all([command for command in commands_on(page) if command != dry_run])
+    reader.run_all(commands_on(page))
 
 
 @pytest.mark.parametrize("reader", ["endpoints"], indirect=True)

@@ -76,6 +76,7 @@ class ReadinessSettings:
     server: DistributionServer | None = None
     has_only_endpoints: bool = False
     """Whether the settings have the members' endpoints, but do not show how to reach their nodes."""
+    has_loopback_endpoints: bool = False
     remote_stores: frozenset[str] = frozenset()
     """The names of the stores that do not appear to be on the cluster's machines."""
 

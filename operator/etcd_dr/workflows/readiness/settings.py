@@ -194,6 +194,7 @@ def readiness_settings(
         server=target.server,
         changes=recording_settings(target),
         has_only_endpoints=target.etcd is not None and not target.etcd.kubeadm and not target.has_node_access,
+        has_loopback_endpoints=target.etcd is not None and all(map(is_loopback, target.etcd.endpoints)),
         remote_stores=remote_stores(target),
     )
 

@@ -39,6 +39,7 @@ from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
 from etcd_dr.domain.snapshots.verification import (
     DrillRecord,
     FailedDryRun,
+    PassedDryRun,
     VerificationLevel,
     VerificationOrigin,
     VerificationResult,
@@ -578,3 +579,17 @@ def test_dry_run_without_nodes_means_no_only_if_none_are_configured(
 
     assert_verdict(facts, verdict, reasons=[code])
     assert evaluate_readiness(facts).backup_verdict is not ReadinessVerdict.NO
+
+
+@pytest.mark.parametrize(("by", "verdict"), [("root@cp1", ReadinessVerdict.NO), ("root@cp2", ReadinessVerdict.YES_BUT)])
+def test_dry_run_without_nodes_does_not_mean_no_if_another_machine_has_passed(
+    by: str, verdict: ReadinessVerdict
+) -> None:
+    at = NOW - timedelta(minutes=1)
+    passed = with_verification(
+        OLDER, VerificationLevel.INTACT, VerificationResult.PASSED, at=at, dry_run=PassedDryRun(at=at, by=by)
+    )
+
+    facts = make_facts(passed, after_failed_dry_run("nodes: none"), node_access=None, settings=ONLY_ENDPOINTS)
+
+    assert evaluate_readiness(facts).verdict is verdict

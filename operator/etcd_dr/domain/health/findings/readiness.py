@@ -49,8 +49,8 @@ _COMPARE_HINT = hint(
     "Take a new snapshot, which is compared with the members that respond:", ShellCommand("etcd-dr snapshot save")
 )
 _CONFIGURE_NODES_HINT = hint(
-    "Set up access to the nodes (see `etcd-dr docs set-up-node-access`), then repeat the dry run:",
-    ShellCommand("etcd-dr restore --dry-run"),
+    "Set up access to the nodes, then test it with `etcd-dr restore --dry-run`. For instructions, run:",
+    ShellCommand("etcd-dr docs set-up-node-access"),
     "The backup is not affected. To restore it manually, see `etcd-dr docs restore-without-etcd-dr`.",
 )
 _NODES_CHECK = "nodes"
@@ -328,7 +328,7 @@ def failed_runs(facts: ReadinessFacts) -> Iterator[RuleMatch]:
     FindingCode(
         "nodes.no_access",
         "critical, warning",
-        "None of the nodes is accessible from this machine, or none is configured and the last dry run could not use "
+        "None of the nodes is accessible from this machine, or none is configured and no dry run could use "
         "any. The severity is `warning` if some nodes are accessible.",
         "See `etcd-dr docs set-up-node-access`.",
     ),
@@ -369,11 +369,7 @@ def node_access(facts: ReadinessFacts, source: Snapshot) -> Iterator[RuleMatch]:
         cause = "no nodes are configured" if is_unconfigured else "access to the nodes was not checked"
         yield RuleMatch(
             f"{cause}, so it is unknown whether a restore can start",
-            hint(
-                "Check access from the machine that you would restore from:",
-                ShellCommand("etcd-dr restore --dry-run"),
-                _signing_advice(facts),
-            ),
+            _node_check_hint(facts),
             code="nodes.not_checked",
             severity=severity,
         )
@@ -416,11 +412,24 @@ def failed_dry_run(facts: ReadinessFacts, _source: Snapshot) -> Iterator[RuleMat
 
 
 def _failure_without_nodes(facts: ReadinessFacts) -> FailedDryRun | None:
-    """Return the last dry run if it could not use the nodes, and no other way to reach them is known."""
+    """Return the last dry run if it could not use the nodes, and no other machine is known to reach them."""
     if facts.node_access or not facts.settings.has_only_endpoints:
         return None
     failure = unresolved_failure(facts.catalog.snapshots)
-    return failure if failure is not None and failure.reason.startswith(f"{_NODES_CHECK}: ") else None
+    if failure is None or not failure.reason.startswith(f"{_NODES_CHECK}: "):
+        return None
+    passes = filter(None, (snapshot.dry_run for snapshot in facts.catalog.snapshots))
+    return failure if all(passed.by == failure.by for passed in passes) else None
+
+
+def _node_check_hint(facts: ReadinessFacts) -> str:
+    if facts.settings.has_only_endpoints and facts.settings.has_loopback_endpoints:
+        return _CONFIGURE_NODES_HINT  # The dry run would have no address at which to look for a node.
+    return hint(
+        "Check access from the machine that you would restore from:",
+        ShellCommand("etcd-dr restore --dry-run"),
+        _signing_advice(facts),
+    )
 
 
 def _describe_failure(failure: FailedDryRun, facts: ReadinessFacts) -> str:
