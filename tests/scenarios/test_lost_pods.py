@@ -29,7 +29,7 @@ from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.lost_machines import list_lost_machines, machines_to_confirm, power_off_consents
 from etcd_dr.domain.recovery.reporting.pod_release import LostNode
 from etcd_dr.domain.recovery.steps import RemoveMember
-from etcd_dr.errors import Cancelled
+from etcd_dr.errors import Cancelled, NodeDenied, NodeFault
 from etcd_dr.hints import hint_commands
 from etcd_dr.workflows.recovery.applications.check import Waiting
 from etcd_dr.workflows.recovery.applications.lost_pods import release_lost_pods
@@ -65,6 +65,19 @@ def test_only_the_typed_confirmation_states_that_the_machines_are_powered_off(
 
     assert given == power_off_consents(consents)
     assert ("cp2, cp3 are powered off" in terminal.getvalue()) is not yes
+
+
+@pytest.mark.parametrize("error_type", [NodeDenied, NodeFault], ids=["login denied", "command failed"])
+def test_machine_that_responds_is_not_assumed_to_be_powered_off(planning: PlanningHarness, error_type) -> None:
+    planning.wipe("cp2")
+    planning.node("cp2").fail("", error_type("injected"), times=1_000_000)
+    planning.power_off("cp3")
+    planning.declare_lost("cp2", "cp3")
+
+    plan = planning.plan()
+
+    assert [machine.name for machine in plan.lost_machines] == ["cp2", "cp3"]
+    assert machines_to_confirm(plan) == ["cp3"]
 
 
 @pytest.mark.parametrize(
@@ -110,15 +123,19 @@ def test_nothing_is_offered_for_an_etcd_without_kubernetes(planning: PlanningHar
     assert list_lost_machines(planning.plan()) == []
 
 
-@pytest.mark.parametrize(("lost_before", "confirmed"), [((), ["m3"]), (("cp3",), [])])
+@pytest.mark.parametrize(
+    ("lost_before", "responds", "confirmed"), [((), False, ["m3"]), (("cp3",), False, []), ((), True, [])]
+)
 def test_resume_asks_only_about_a_machine_that_has_just_been_declared_lost(
-    recovery: RecoveryHarness, lost_before: tuple[str, ...], confirmed: list[str]
+    recovery: RecoveryHarness, lost_before: tuple[str, ...], responds: bool, confirmed: list[str]
 ) -> None:
     position = RecoveryPosition(recovery.plan, replace(JournalProgress.of(()), lost_nodes=("cp3",)))
     terminal = FakeStream()
     process = Process({}, FakeStream("prod\n", is_terminal=True), FakeStream(), terminal, ())
+    facts = recovery.plan.facts
+    current = facts.replace(members=tuple(member.replace(responds_without_access=responds) for member in facts.members))
 
-    consents = _confirm_resume(Invocation(GlobalOptions(), process), position, lost_before=lost_before)
+    consents = _confirm_resume(Invocation(GlobalOptions(), process), position, lost_before=lost_before, current=current)
 
     assert consents == power_off_consents(confirmed)
     assert ("m3 is powered off" in terminal.getvalue()) is bool(confirmed)

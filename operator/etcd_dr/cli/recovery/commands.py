@@ -75,9 +75,14 @@ from etcd_dr.domain.recovery.execution.journal import (
 )
 from etcd_dr.domain.recovery.execution.lost_nodes import has_intact_majority, without_nodes
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
-from etcd_dr.domain.recovery.lost_machines import machines_to_confirm, power_off_consents, power_off_statement
+from etcd_dr.domain.recovery.lost_machines import (
+    list_lost_machines,
+    machines_to_confirm,
+    power_off_consents,
+    power_off_statement,
+)
 from etcd_dr.domain.recovery.options import PlanSettings, RecoveryPlanOptions
-from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.planning.method_choice import NO_CHOICE, RecoveryChoice, unattended_recovery_hint
 from etcd_dr.domain.recovery.planning.source_choice import format_restore_point_flags
 from etcd_dr.domain.recovery.steps import Disruption
@@ -464,7 +469,8 @@ def resume(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
             ports = replace(ports, chosen_files=recovery_plan.chosen_files)  # The plan is confirmed or signed.
         if invocation.stdin.isatty():
             if can_ask:
-                consents = _confirm_resume(invocation, position, lost_before=prior_progress.lost_nodes)
+                current = session.current_facts(recovery_plan) if lost else None
+                consents = _confirm_resume(invocation, position, lost_before=prior_progress.lost_nodes, current=current)
                 ports = _with_consents(session, position, ports, prompter)
                 ports = replace(ports, consents=ports.consents | consents)
             ports = platform_cli(recovery_plan.platform).confirm_changed_identities(
@@ -494,7 +500,7 @@ def resume(invocation: Invocation, options: UnfinishedRecoveryOptions) -> int:
 
 
 def _confirm_resume(
-    invocation: Invocation, position: RecoveryPosition, *, lost_before: Sequence[str]
+    invocation: Invocation, position: RecoveryPosition, *, lost_before: Sequence[str], current: PlanFacts | None = None
 ) -> frozenset[str]:
     """Return the consents that the confirmation includes."""
     plan = position.plan
@@ -505,8 +511,9 @@ def _confirm_resume(
     if plan.chosen_files:
         flags = escape_unprintable(format_flags({"--restore-file": plan.chosen_files}))
         draw(Screen(invocation.stderr), f"The recovery was started with{flags}.", "")
-    offered = machines_to_confirm(plan, lost_before)
-    machines = [name for name in machines_to_confirm(plan, position.progress.lost_nodes) if name not in offered]
+    offered = {machine.name for machine in list_lost_machines(plan, lost_before)}
+    lost = position.progress.lost_nodes
+    machines = [name for name in machines_to_confirm(plan, lost, current) if name not in offered]
     if machines:
         offer = f"{power_off_statement(machines)} If you are not sure, resume with --yes, which leaves those pods."
         draw(Screen(invocation.stderr), hint_block(offer, label="", style="doubtful"), "")

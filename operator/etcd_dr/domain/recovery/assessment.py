@@ -37,7 +37,7 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
 from etcd_dr.domain.wal_position import WalPosition
 from etcd_dr.domain.wal_replay.result import WalReplay
-from etcd_dr.errors import AccessDenied, TlsRefused
+from etcd_dr.errors import AccessDenied, NodeFault, TlsRefused
 from etcd_dr.hints import ShellCommand, hint
 
 _MAX_BYTES_TO_CHECK_BEFORE_START = 256 << 20
@@ -232,6 +232,12 @@ class MemberAssessment:
     def is_running(self) -> bool:
         """Whether etcd was observed to run, either through its endpoint or on its node."""
         return self.is_live or self.is_unresponsive or any(map(_shows_running_etcd, self.failed_endpoints))
+
+    @property
+    def responds_without_access(self) -> bool:
+        """Whether the machine cannot be inspected, but has shown that it is running, for example by denying the login."""
+        failure = self.node_state.failure
+        return failure is not None and (failure.is_refusal or failure.code == NodeFault.code or self.is_running)
 
     @property
     def records(self) -> RecordSample:

@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable, Sequence
 from etcd_dr.domain.nodes.discovery import routable_hosts
 from etcd_dr.domain.nodes.node_objects import MachineName, NodeObject
 from etcd_dr.domain.platforms import get_platform
-from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.text import singular_or_plural
 
 
@@ -29,13 +29,18 @@ def list_lost_machines(plan: Plan, lost_nodes: Collection[str] = ()) -> list[Mac
     return list(machines.values())
 
 
-def machines_to_confirm(plan: Plan, lost_nodes: Collection[str] = ()) -> list[str]:
+def machines_to_confirm(plan: Plan, lost_nodes: Collection[str] = (), current: PlanFacts | None = None) -> list[str]:
     """Return the names of the lost machines about which the user is asked.
 
     A member without a node is omitted. Users also declare such a member lost because it serves another cluster.
+
+    A machine that still responds is omitted too. Its kubelet can be silent only because its API server is down. `current`
+    replaces the plan's facts for a declaration that is made later.
     """
     with_node = {member.name for member in plan.facts.members if member.node}
-    return [machine.name for machine in list_lost_machines(plan, lost_nodes) if machine.name in with_node]
+    responding = {member.node for member in (current or plan.facts).members if member.responds_without_access}
+    may_be_off = with_node - {member.name for member in plan.facts.members if member.node in responding}
+    return [machine.name for machine in list_lost_machines(plan, lost_nodes) if machine.name in may_be_off]
 
 
 def power_off_statement(names: Sequence[str]) -> str:

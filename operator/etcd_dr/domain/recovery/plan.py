@@ -71,6 +71,11 @@ class MemberFact(RecoveryRecord):
     has_v2_keys: bool = Field(
         default=False, exclude_if=lambda value: not value, description="whether the member has keys in the v2 API"
     )
+    responds_without_access: bool = Field(
+        default=False,
+        exclude_if=lambda value: not value,
+        description="whether the member's machine is known to be running, although it cannot be inspected",
+    )
 
 
 class PlanFacts(RecoveryRecord):
@@ -375,6 +380,7 @@ def extract_plan_facts(assessment: Assessment, *, snapshot_id: str = "") -> Plan
                 peer_urls=m.peer_urls if m.id is not None else (),
                 stored_peer_urls=_stored_peer_urls(m.stored_database),
                 has_v2_keys=bool(m.v2_paths.value),
+                responds_without_access=m.responds_without_access,
             )
             for m in assessment.members
         ),
