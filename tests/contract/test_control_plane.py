@@ -225,15 +225,16 @@ class DataContract:
         node.revert_data()
         node.stage_data(built)
 
-        listed = {item.kind: item for item in node.list_old_files([path]) if item.recovery_id == node.id}
+        listed = [item for item in node.list_old_files([path]) if item.recovery_id == node.id]
 
-        assert listed.keys() == {OldKind.ABANDONED_DATA, OldKind.WORKING_COPY, OldKind.FILE}
-        assert all(item.size_bytes and not item.obstacle and not item.is_blank for item in listed.values())
+        assert {item.kind for item in listed} == {OldKind.ABANDONED_DATA, OldKind.WORKING_COPY, OldKind.FILE}
+        assert all(item.size_bytes and not item.obstacle and not item.is_blank for item in listed)
+        (file,) = (item for item in listed if item.kind is OldKind.FILE)
         with pytest.raises(NodeFault, match="changed"):
-            node.remove_old_files(replace(listed[OldKind.FILE], versions=("earlier",)))
-        for item in 2 * list(listed.values()):
+            node.remove_old_files(replace(file, versions=("earlier",)))
+        for item in 2 * listed:
             node.remove_old_files(item)
-        assert all(item.recovery_id != node.id for item in node.list_old_files([path]))
+        assert [item for item in node.list_old_files([path]) if item.recovery_id == node.id] == []
         assert machine.database() == database
         assert node.read(path) == b"new"
 
