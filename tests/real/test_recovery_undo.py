@@ -247,6 +247,22 @@ def test_restore_without_quorum_is_undone_from_the_member_with_the_most_writes(
     assert site.has(NEWER, LAST) == [True, True]
 
 
+def test_refusal_suggests_the_undo_with_the_missing_declarations(
+    fresh_cluster: Callable[..., LocalCluster], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site = Site(fresh_cluster(size=3), tmp_path).prepare()
+    site.stop("m2", "m3")
+    inspect = ShellNode.inspect
+    monkeypatch.setattr(ShellNode, "inspect", lambda node, **kw: inspect(node, **kw) if node.name == "m1" else fail())
+    site.roll_back("--assume-lost", "m2,m3")
+
+    refused = site.undo("-o", "json")
+
+    assert site.has(NEWER) == [False]
+    site.run_printed(hint_commands(refused.error["next_step"])[-1])
+    assert site.has(NEWER) == [True]
+
+
 def test_encrypted_copy_on_this_machine_replaces_deleted_old_data(
     site: Site, after_step: Callable[..., None], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -336,6 +352,30 @@ def test_earlier_recovery_is_undone_only_with_consent(site: Site, rollback: dict
     assert f"recover undo {second['recovery_id']}" in flat(refused.err)
     assert site.succeed("recover", "status", rollback["recovery_id"], "-o", "json").document["undo"] is None
     assert site.undo(rollback["recovery_id"], "--ignore-check", "undo.later_recovery").status == 0
+    assert site.has(LAST, SINCE) == [True, False]
+
+
+def test_repeated_command_reports_that_the_recovery_is_already_undone(site: Site, rollback: dict) -> None:
+    undone = site.run_printed(rollback["undo"]["command"]).document
+    site.put(SINCE)
+
+    repeated = site.undo(rollback["recovery_id"])
+
+    assert repeated.status == 65
+    assert f"recovery {undone['recovery_id']} has already undone it" in flat(repeated.err)
+    assert site.has(LAST, SINCE) == [True, True]
+
+
+def test_later_recovery_that_discarded_nothing_does_not_block_the_undo(site: Site, rollback: dict) -> None:
+    site.put(SINCE)
+    site.save()
+    site.wipe("m1")
+    assert site.succeed("restore", "--yes", "-o", "json").document["undo"] is None
+    status = site.succeed("recover", "status", rollback["recovery_id"], "-o", "json").document
+
+    site.run_printed(rollback["undo"]["command"])
+
+    assert status["undo"] == rollback["undo"]
     assert site.has(LAST, SINCE) == [True, False]
 
 

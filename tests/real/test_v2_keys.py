@@ -81,6 +81,22 @@ def test_every_command_says_that_the_keys_are_not_covered_and_a_rollback_needs_c
     assert any("v2 API" in task for task in report["afterwards"])
 
 
+def test_undo_states_which_keys_it_discards_and_which_it_does_not_bring_back(start_site):
+    site = start_site()
+    site.request("PUT", "/network/config", "value=x")
+    site.snapshot = site.save()
+    site.etcdctl("put", "/shop/price", "11")
+    site.roll_back(*CONSENT)
+    site.request("PUT", "/service/leader", "value=y")
+
+    undone = site.cli("recover", "undo", "--allow-data-loss", "--yes", *CONSENT, "-o", "json")
+
+    assert undone.status == 0, undone.err
+    assert "does not restore the keys of the v2 API" in undone.document["selection_warnings"][0]
+    assert "all keys of the v2 API (under /service)" in json.dumps(undone.document["report"])
+    assert site.v2_value("/network/config") is None
+
+
 def test_consent_is_a_question_at_a_terminal(start_site):
     site = start_site()
     site.request("PUT", "/network/config", "value=x")

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import click
@@ -28,6 +30,8 @@ from etcd_dr.workflows.recovery.planning.choice import parse_plan_choice
 from etcd_dr.workflows.recovery.session import RecoverySession
 from etcd_dr.workflows.recovery.undo import selection
 from etcd_dr.workflows.recovery.undo.source import UndoSearch, UndoSources
+
+_PLAN_WITH_RESTORE_POINT = re.compile(r"^etcd-dr recover plan( --(snapshot|at-revision|at) \S+)+")
 
 
 @click.command("recover undo", cls=Command)
@@ -99,6 +103,10 @@ def undo(invocation: Invocation, *, recovery_id: str | None, options: UndoOption
         except (Cancelled, PlanStale) as error:
             error.next_step = _repeat_undo_instead_of_restore(error.next_step, command)
             raise
+        except NothingPossible as error:
+            reviewed = replace(options, yes=False, allow_data_loss=False)
+            _suggest_undo_instead_of_plan(error, f"etcd-dr recover undo {recovery.id}{reviewed.format_args()}")
+            raise
 
 
 def _with_old_data(invocation: Invocation, sources: UndoSources, importer: TemporaryOldData) -> RecoverySession | None:
@@ -118,6 +126,17 @@ def _repeat_undo_instead_of_restore(next_step: str, command: str) -> str:
     """The executor suggests a plain restore for a new plan, which would select other data."""
     plain_restore = ShellCommand("etcd-dr restore")
     return hint(*(ShellCommand(command) if part == plain_restore else part for part in hint_parts(next_step)))
+
+
+def _suggest_undo_instead_of_plan(error: NothingPossible, command: str) -> None:
+    """Keep the flags that the planner requires. Its restore point can be old data, which has an ID only in this process."""
+
+    def rewrite(suggested: str) -> str:
+        return _PLAN_WITH_RESTORE_POINT.sub(lambda _: command, suggested)
+
+    parts = hint_parts(error.next_step)
+    error.next_step = hint(*(ShellCommand(rewrite(p.text)) if isinstance(p, ShellCommand) else p for p in parts))
+    error.methods = [{**method, "command": rewrite(method["command"])} for method in error.methods]
 
 
 def _require_trusted_journal(session: RecoverySession, recovery_id: str, trust_unsigned: Sequence[str]) -> None:

@@ -22,5 +22,7 @@ class PlannedUndo(RecoveryRecord):
     later_recoveries: tuple[str, ...] = Field(
         default=(), description="the recoveries that have replaced the data since"
     )
+    superseded_by: str = Field(default="", description="the last of those that can be undone instead, if any")
+    lacks_v2_keys: bool = Field(default=False, description="whether the discarded data had keys in the v2 API")
     missing: str = Field(default="", description="the discarded writes that the undo lacks, if any")
     obstacles: tuple[str, ...] = Field(default=(), description="why copies that may have those writes cannot be read")

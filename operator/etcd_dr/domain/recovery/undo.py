@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
+from etcd_dr.domain.members.v2_keys import export_hint
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.checks.risks import Risk
@@ -14,6 +15,7 @@ from etcd_dr.domain.recovery.execution.journal import JournalProgress, RecoveryS
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import MemberFact, Plan
 from etcd_dr.domain.recovery.planned_undo import INCOMPLETE_CHECK, LATER_RECOVERY_CHECK, PlannedUndo
+from etcd_dr.domain.recovery.planning.v2_plan import with_v2_loss
 from etcd_dr.domain.recovery.steps import (
     CopyDataStep,
     FetchSnapshot,
@@ -25,6 +27,11 @@ from etcd_dr.domain.recovery.steps import (
 )
 from etcd_dr.domain.text import format_count, format_duration, format_timestamp
 from etcd_dr.hints import ShellCommand, hint
+
+_V2_KEYS_WARNING = hint(
+    "the undo does not restore the keys of the v2 API, which only the members' old data directories have",
+    export_hint(""),
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +72,7 @@ def describe_discarded_data(plan: Plan, progress: JournalProgress) -> DiscardedD
         restored_revision=_restored_revision(plan, progress),
         start_revision=_number(verification, "revision") if verification.get("is_as_predicted") else None,
         has_changed_version=any(step.kind == "switch-manifests" for step in plan.steps),
+        lacks_v2_keys=any(member.has_v2_keys for member in plan.facts.members),
     )
     return DiscardedData(
         undo,
@@ -164,10 +172,13 @@ def with_undo(plan: Plan, undo: PlannedUndo | None, assessment: Assessment) -> P
     if undo is None or plan.method is not RecoveryMethod.RESTORE:
         return plan
     chosen = plan.chosen
-    warnings = (undo.missing,) if undo.missing and not undo.obstacles else ()
+    if (loss := _undo_loss(undo, assessment)) is not None:
+        chosen = with_v2_loss(chosen.model_copy(update={"loss": loss}), assessment)
+    warnings = [undo.missing] if undo.missing and not undo.obstacles else []
+    if undo.lacks_v2_keys:
+        warnings.append(_V2_KEYS_WARNING)
     update = {
         "summary": f"undo recovery {undo.recovery_id}: {chosen.summary}",
-        "loss": _undo_loss(undo, assessment) or chosen.loss,
         "warnings": (*warnings, *chosen.warnings),
         "selection_warnings": (*warnings, *chosen.selection_warnings),
         "reasons": (*warnings, *chosen.reasons),
@@ -198,8 +209,7 @@ def find_undo_risks(position: RecoveryPosition) -> Iterator[Risk]:
     undo = position.plan.undo
     if undo is None or position.progress.started_at is not None:
         return
-    if undo.later_recoveries:
-        last = undo.later_recoveries[-1]
+    if last := undo.superseded_by:
         yield Risk(
             code=LATER_RECOVERY_CHECK,
             summary=f"recovery {last} has replaced the data since, and this undo also discards its result",

@@ -49,6 +49,15 @@ class KnownRecovery:
     def undo_command(self) -> ShellCommand | None:
         return undo_command(self.plan, self.progress) if self.plan and self.progress else None
 
+    @property
+    def may_have_discarded_data(self) -> bool:
+        """A rebuild from the newest member and a restore onto empty disks create a new cluster, but discard nothing."""
+        return self.has_replaced_data and (self.plan is None or self.undo_command is not None)
+
+    def has_completely_undone(self, other: KnownRecovery) -> bool:
+        undo = self.plan.undo if self.plan is not None else None
+        return undo is not None and undo.recovery_id == other.id and not undo.missing
+
 
 def list_old_data(control_plane: ControlPlane | None, *, deadline: float) -> OldDataByNode:
     def read_ids(node: Node) -> frozenset[str] | None:
@@ -88,9 +97,9 @@ def list_recoveries(journal: JournalStore, old_data: OldDataByNode) -> list[Know
 
 
 def find_undoable_recovery(journal: JournalStore) -> tuple[str, ShellCommand] | None:
-    """Return the ID of the last recovery that replaced the data and the command that undoes it, if it can be undone."""
+    """Return the ID of the last recovery that discarded data and the command that undoes it, if it can be undone."""
     recoveries = list_recoveries(journal, {})
-    last = next((recovery for recovery in reversed(recoveries) if recovery.has_replaced_data), None)
+    last = next((recovery for recovery in reversed(recoveries) if recovery.may_have_discarded_data), None)
     if last is None or not recoveries[-1].state.is_terminal or (command := last.undo_command) is None:
         return None
     return last.id, command
@@ -137,7 +146,7 @@ def _raise_unless_finished(recovery: KnownRecovery, recoveries: Sequence[KnownRe
 
 
 def describe_recovery(recovery: KnownRecovery, recoveries: Sequence[KnownRecovery]) -> DiscardedData:
-    """Return what the recovery has replaced. Raises RecoveryError if it has kept the cluster's data."""
+    """Return what the recovery has replaced. Raises RecoveryError if it has kept the data, or has been undone."""
     if recovery.plan is None or recovery.progress is None:
         undo = PlannedUndo(recovery_id=recovery.id, discarded_at=recovery.started_at)
         discarded = DiscardedData(undo, dict.fromkeys(recovery.nodes))
@@ -146,8 +155,15 @@ def describe_recovery(recovery: KnownRecovery, recoveries: Sequence[KnownRecover
     else:
         because = f"it kept the cluster's data (method: {recovery.plan.method.option_value})"
         raise nothing_to_undo_error(recovery, recoveries, because=because)
-    later = tuple(other.id for other in recoveries[recoveries.index(recovery) + 1 :] if other.has_replaced_data)
-    return replace(discarded, undo=discarded.undo.replace(later_recoveries=later))
+    later = [other for other in recoveries[recoveries.index(recovery) + 1 :] if other.has_replaced_data]
+    superseding = [other for other in later if other.may_have_discarded_data or other.has_completely_undone(recovery)]
+    last = superseding[-1] if superseding else None
+    if last is not None and last.has_completely_undone(recovery):
+        raise nothing_to_undo_error(recovery, recoveries, because=f"recovery {last.id} has already undone it")
+    undo = discarded.undo.replace(
+        later_recoveries=tuple(other.id for other in later), superseded_by=last.id if last is not None else ""
+    )
+    return replace(discarded, undo=undo)
 
 
 def nothing_to_undo_error(
