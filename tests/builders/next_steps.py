@@ -51,7 +51,7 @@ DOCTOR_EXPLANATIONS = {
     "log.address": 2,
     "log.disk_full": 2,
     "pod.etcd_missing": 3,
-    "recovery.fence": 3,
+    "recovery.fence": 4,
 }
 """`doctor` cannot determine which of two common situations applies."""
 

@@ -234,3 +234,19 @@ def _check_return(play: LossPlay) -> Iterator[Violation]:
     site.pass_time(60)
     if len(site.world.serving) != 1:
         yield Violation("10: two clusters accept writes after a lost machine has returned", play.history)
+        return
+    yield from _check_rejoin(play)
+
+
+def _check_rejoin(play: LossPlay) -> Iterator[Violation]:
+    """The manual tells the user to run `restore` for each machine that has returned."""
+    world = play.site.world
+    [log] = world.serving
+    for _ in play.machines:
+        if any(machine not in world.responding(log) for machine in play.machines):
+            play.printed = ["etcd-dr restore"]
+            play.run_first_printed_command()
+    if [serving.cluster_id for serving in world.serving] != [log.cluster_id]:
+        yield Violation("the return of a lost machine has replaced the serving cluster", play.history)
+    elif absent := [machine.name for machine in play.machines if machine not in world.responding(log)]:
+        yield Violation(f"restore does not bring {absent} back", play.history)

@@ -12,7 +12,7 @@ from builders.recovery import wal_header
 from builders.workloads import SYSTEM_NAMESPACES, entry, node
 from etcd_dr.adapters.journal import DirectoryJournal, LocalWorkDirectories
 from etcd_dr.domain.recovery.assessment import UserDeclaration
-from etcd_dr.domain.recovery.candidate import PlanOptions
+from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.execution.journal import JournalEntry
 from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
@@ -111,10 +111,14 @@ class Site(FakeEnvironment, ABC):
         return preview_workloads(plan, result.assessment, options, self._recovery_ports(user, plan))
 
     def plan_with_prompts(self, user: User) -> Plan:
-        """Plan as `restore` does in a terminal, for a user who accepts the default method and what it requires."""
+        """Plan as `restore` does in a terminal, for a user who accepts the default method and what it requires.
+
+        Without a default, the user prefers replacing a member, because that keeps the serving cluster.
+        """
         result = self._assess(user, {self.node_name(machine): UserDeclaration.LOST for machine in self.lost})
         candidates = propose_recovery(result, options=PlanOptions())
-        method = recommended_candidate(candidates) or next((c for c in candidates if c.is_possible), candidates[0])
+        choice = min(candidates, key=lambda c: (not c.is_possible, c.method is not RecoveryMethod.REPLACE))
+        method = recommended_candidate(candidates) or choice
         return self.plan(user, NO_CHOICE.with_required_flags(method).options)
 
     def current_state(self, user: User) -> CurrentClusterState:

@@ -157,6 +157,11 @@ class Kubelet:
         previously_active = [file for file, ran in zip(files, sections.lines("ran"), strict=True) if ran == "yes"]
         return previously_active, parse_manifest_files(sections)
 
+    def take_over(self, *files: str, etcd_manifest: str) -> None:
+        """Make the manifests that earlier recoveries have moved away this recovery's, so that it can move them back."""
+        directories = (self.manifests_dir, self.parent_dir, self.recovery_dir)
+        self.session.output(static_pod_scripts.TAKE_OVER, *directories, etcd_manifest, *files)
+
     def move_back(self, *files: str) -> None:
         directories = (self.manifests_dir, self.recovery_dir)
         result = self.session.run(static_pod_scripts.MOVE_BACK, *directories, *files)

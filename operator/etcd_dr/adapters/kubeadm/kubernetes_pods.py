@@ -120,6 +120,7 @@ class KubernetesPods:
         The kubelet may restart a killed container once. If the node has `etcd_manifest`, stopping etcd checks for that.
         Otherwise, a grace period makes the script watch for the restart.
         """
+        self.kubelet.take_over(*self.fenced, etcd_manifest=etcd_manifest)
         stopped, files = self.kubelet.move_away(*self.fenced, also_find=[etcd_manifest] if etcd_manifest else [])
         containers = [(*self.container_of(file, files.get(file)), "") for file in stopped]
         grace_seconds = 0 if etcd_manifest in files else 1

@@ -14,9 +14,8 @@ from etcd_dr.adapters.nodes.scripts import (
     JOURNAL,
 )
 
-# Prints an `at:FILE` section with the path and contents of each manifest. If a manifest is not in the manifests
-# directory, the newest recovery directory that contains it is used.
-_FIND_MANIFESTS = """\
+# Defines a function that prints the path of a manifest in the newest recovery directory that contains it.
+_MOVED_AWAY = """\
 moved_away() {
   ls -dt -- "$beside"/etcd-dr-*/ 2>/dev/null | while read -r kept; do
     for name in "$kept$1" "$kept$1.original"; do
@@ -24,7 +23,10 @@ moved_away() {
     done
   done
 }
-for file in "$@"; do
+"""
+# Prints an `at:FILE` section with the path and contents of each manifest, even if a recovery has moved it.
+_FIND_MANIFESTS = f"""\
+{_MOVED_AWAY}for file in "$@"; do
   where=$manifests/$file
   if [ ! -f "$where" ]; then where=$(moved_away "$file"); fi
   if [ -n "$where" ]; then section "at:$file"; printf '%s\\n' "$where"; cat -- "$where"; fi
@@ -83,6 +85,27 @@ set -eu
 move_away "$@"
 set +eu
 {_FIND_MANIFESTS}"""
+
+# Moves the manifests that other recoveries have moved away to this recovery's directory. Those of etcd's clients count
+# as previously active. That of etcd does not, because an abort must not start etcd on data that may have been moved.
+# Arguments: MANIFESTS_DIR PARENT_DIR RECOVERY_DIR ETCD_FILE FILE...
+TAKE_OVER = f"""\
+manifests=$1 beside=$2 own=$3 etcd=$4
+shift 3
+{_MOVED_AWAY}for file in "$@"; do
+  if [ -z "$file" ] || [ -e "$manifests/$file" ] || [ -e "$own/$file" ]; then continue; fi
+  other=$(moved_away "$file") || true
+  if [ "${{other##*/}}" != "$file" ]; then continue; fi
+  mkdir -p -- "$own"
+  if [ "$file" != "$etcd" ]; then
+    echo yes > "$own/$file.ran.part"
+    settle "$own/$file.ran.part"
+    mv -- "$own/$file.ran.part" "$own/$file.ran"
+  fi
+  mv -- "$other" "$own/$file"
+  settle "$own" "${{other%/*}}"
+done
+"""
 
 # Moves manifests back, and prints any that are in neither directory. Arguments: MANIFESTS_DIR RECOVERY_DIR FILE...
 MOVE_BACK = f"""\

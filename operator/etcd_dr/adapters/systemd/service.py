@@ -119,6 +119,31 @@ while :; do
   pause
 done
 """
+# Makes the fences of other recoveries this recovery's, with their records. The record of whether etcd ran is omitted,
+# because an abort must not start etcd on data that the other recovery may have moved.
+# Arguments: ETCD_UNIT RECOVERY_ID DROP_IN_DIR STATE_DIR WRITER_UNIT...
+_TAKE_OVER_FENCES = """\
+etcd=$1 own=$2 drop_ins=$3 state=$4
+shift 4
+for unit in "$etcd" "$@"; do
+  for fence in "$drop_ins/$unit.d"/zz-etcd-dr-*.conf; do
+    other=${fence##*/zz-etcd-dr-}
+    other=${other%.conf}
+    if [ ! -e "$fence" ] || [ "$other" = "$own" ]; then continue; fi
+    if [ "$unit" = "$etcd" ]; then record=$unit.process; else record=$unit.ran; fi
+    if [ -e "$state/$other/$record" ] && [ ! -e "$state/$own/$record" ]; then
+      mkdir -p -- "$state/$own"
+      cp -p -- "$state/$other/$record" "$state/$own/$record.part"
+      settle "$state/$own/$record.part"
+      mv -- "$state/$own/$record.part" "$state/$own/$record"
+      settle "$state/$own"
+    fi
+    mv -f -- "$fence" "$drop_ins/$unit.d/zz-etcd-dr-$own.conf"
+    settle "$drop_ins/$unit.d"
+    systemctl daemon-reload
+  done
+done
+"""
 _READ_PREVIOUS_STATE = 'if [ -e "$4/$2/$1.ran" ]; then cat -- "$4/$2/$1.ran"; fi\n'
 _UNFENCE = 'rm -f -- "$3/$1.d/zz-etcd-dr-$2.conf"; systemctl daemon-reload\n'
 _REMOVE_JOIN_DROP_IN = f"""\
@@ -327,6 +352,8 @@ class SystemdService(KubernetesService):
 
     def fence_writers(self) -> tuple[str, ...]:
         clients = self._inspect_clients()
+        if clients.fences:
+            self.session.output(_TAKE_OVER_FENCES, *self._script_arguments(self._unit), *self._settings.writers)
         stopped = list(self.pods.fence_writers()) if clients.controlled_manifests else []
         for name in self._settings.writers:
             if _service_name(name) not in clients.writers or not self._show(name).exists:

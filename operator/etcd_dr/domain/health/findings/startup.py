@@ -30,12 +30,28 @@ from etcd_dr.hints import ShellCommand, hint, problem_advice, problem_summary
 _RECOVERY_ID_PATTERN = re.compile(r"etcd-dr-(?:join-)?([A-Za-z0-9][A-Za-z0-9_-]*)")
 
 
+def _release_hint(path: str, node: NodeReport) -> str:
+    """A new recovery starts everything on a node whose etcd is stopped. Any other node needs no recovery."""
+    condition = "If the recovery has ended without this node"
+    if not (node.is_running or node.is_api_server_only):
+        return hint(f"{condition}, bring the node back:", ShellCommand("etcd-dr restore"))
+    file = PurePosixPath(path)
+    if file.suffix == ".conf":
+        unit = shlex.quote(file.parent.name.removesuffix(".d"))
+        command = f"rm {shlex.quote(path)} && systemctl daemon-reload && systemctl start --no-block {unit}"
+    else:
+        command = shlex.join(["mv", "-n", path, f"{node.manifests_dir}/"])
+    return hint(
+        f"{condition}, and the node's etcd is healthy, release the service:", ShellCommand(node.command(command))
+    )
+
+
 @rule.host(
     FindingCode(
         "recovery.fence",
         "critical",
         "The API server or etcd stays down after a recovery.",
-        "Resume or abort the recovery to restart the stopped components.",
+        "Resume or abort the recovery to restart the stopped components. If it has ended, run `etcd-dr restore`.",
         "Files created by an etcd-dr recovery to prevent components from starting.",
     )
 )
@@ -52,6 +68,7 @@ def fences(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
                 ShellCommand(f"etcd-dr recover resume {recovery_id}"),
                 "To undo its changes instead, abort it:",
                 ShellCommand(f"etcd-dr recover abort {recovery_id}"),
+                _release_hint(path, node),
             ),
             evidence={"recovery": recovery_id},
             about=path,

@@ -37,6 +37,7 @@ from etcd_dr.domain.recovery.planning.distribution_steps import (
     requires_node_changes,
     with_distribution_steps,
 )
+from etcd_dr.domain.recovery.planning.fence_takeover import with_fence_takeover
 from etcd_dr.domain.recovery.planning.follow_up import follow_up_tasks
 from etcd_dr.domain.recovery.planning.method_order import sort_candidates
 from etcd_dr.domain.recovery.planning.new_cluster import NewClusterSpec
@@ -454,7 +455,7 @@ def build_plan(
         snapshot_hash=rules.expected_snapshot_hash(situation, candidate),
         source=new_cluster.source if new_cluster else None,
         expected=new_cluster.expected if new_cluster else None,
-        steps=tuple(steps),
+        steps=with_fence_takeover(steps, assessment.node_reports),
         afterwards=(
             *lost_files.manual_steps(_nodes_with_step(steps, RestoreControlPlaneFiles)),
             *_restart_advice(steps),

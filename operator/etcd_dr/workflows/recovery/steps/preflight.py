@@ -19,8 +19,8 @@ from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.checks import blockers
 from etcd_dr.domain.recovery.checks.needs import Needs
 from etcd_dr.domain.recovery.checks.platform import needs_by_node
-from etcd_dr.domain.recovery.execution.journal import StepFacts
-from etcd_dr.errors import EtcdDrError, NodeError
+from etcd_dr.domain.recovery.execution.journal import JournalProgress, StepFacts
+from etcd_dr.errors import Cancelled, EtcdDrError, NodeError
 from etcd_dr.hints import hint
 from etcd_dr.ports.control_plane import CheckableNode
 from etcd_dr.workflows.dependencies import ensure_configured
@@ -133,10 +133,25 @@ def _check_node(
     trial = try_etcd_settings(report.name, plan.steps, execution)
     if trial is not None and trial.is_accepted is not None:
         findings = tuple(finding for finding in findings if finding.code not in LOG_FINDINGS)
+    findings = tuple(finding for finding in findings if not _is_fence_taken_over(finding, execution))
     is_blank = report.name in get_platform(plan.platform).checks.blank_nodes(plan)
     if not is_deferred and not is_blank:
         yield from blockers.check_findings(plan, report, needs, findings, now=execution.context.clock.now())
     yield from describe_trial(report.name, trial, execution)
+
+
+def _is_fence_taken_over(finding: Finding, execution: RecoveryExecution) -> bool:
+    """A fence still blocks the plan if its recovery may be unfinished, for example on a machine without the store."""
+    fenced_nodes = {step.node for step in execution.plan.steps if isinstance(step, steps.FenceWriters)}
+    if finding.code != "recovery.fence" or finding.member not in fenced_nodes:
+        return False
+    try:
+        entries = execution.ports.journal.entries(str(finding.evidence["recovery"]))
+    except Cancelled:
+        raise
+    except EtcdDrError:
+        return False
+    return JournalProgress.of(entries).state.is_terminal
 
 
 def _data_directories(report: NodeReport) -> list[str]:

@@ -322,6 +322,22 @@ def test_fence_hint_resumes_its_recovery() -> None:
     assert "recover resume r1" in next_step
 
 
+@pytest.mark.parametrize(
+    ("is_running", "fence", "command"),
+    [
+        (False, "/etc/kubernetes/etcd-dr-r1/etcd.yaml", "etcd-dr restore"),
+        (True, "/etc/kubernetes/etcd-dr-r1/kube-apiserver.yaml", "kube-apiserver.yaml /etc/kubernetes/manifests/"),
+        (True, "/etc/systemd/system/api.service.d/zz-etcd-dr-r1.conf", "systemctl start --no-block api.service"),
+    ],
+)
+def test_fence_hint_leads_on_after_its_recovery_has_ended(*, is_running: bool, fence: str, command: str) -> None:
+    observation = with_third_node(is_running=is_running, fences=(fence,), manifests_dir="/etc/kubernetes/manifests")
+
+    next_step = finding_for(observation, "recovery.fence").next_step
+
+    assert command in hint_commands(next_step)[-1]
+
+
 def test_deleted_open_files_are_saved_while_etcd_still_runs() -> None:
     observation = with_third_node(data=replace(NO_DATA, has_deleted_open_files=True))
 
