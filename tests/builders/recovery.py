@@ -159,6 +159,7 @@ class RecoveryHarness(FakeEnvironment):
         self.verdicts_by_node: dict[str, MemberVerdict] = {}
         self.revisions_by_node: dict[str, int] = {}
         self.revisions_ahead_of_database = 500
+        self._nodes_switched_off: set[str] = set()
 
         self.save_snapshot()
         self.set_platform("static-pod")
@@ -204,6 +205,11 @@ class RecoveryHarness(FakeEnvironment):
     @property
     def combined_archive(self) -> Archive:
         return replace(self.main_archive, copies=(self.offsite_archive,))
+
+    def switch_off(self, name: str) -> None:
+        """Make a node unreachable for good. The assessment then knows nothing about its member."""
+        self._nodes_switched_off.add(name)
+        self.control_plane.node(name).drop_connection(times=1_000_000)
 
     def start_members(self) -> None:
         for member in self.cluster.members:
@@ -257,6 +263,17 @@ class RecoveryHarness(FakeEnvironment):
         )
 
     def _member(self, node: FakeNode, member: FakeMember) -> MemberAssessment:
+        if node.name in self._nodes_switched_off:
+            return MemberAssessment(
+                name=member.name,
+                node=node.name,
+                id=member.id,
+                is_voter=True,
+                peer_urls=(),
+                client_urls=(),
+                verdict=MemberVerdict.UNKNOWN,
+                evidence=("unreachable",),
+            )
         report = node.inspect(deadline=1.0)
         is_wiped = report.data is None or report.data.is_empty
         verdict = MemberVerdict.WIPED if is_wiped else MemberVerdict.DOWN

@@ -9,14 +9,15 @@ from pathlib import Path
 import pytest
 
 from builders.recovery import RecoveryHarness
-from etcd_dr.domain.operator.recovery_fields import RecoverySpec
-from etcd_dr.domain.operator.recovery_requests import assessment_fields, spec_of
+from etcd_dr.domain.operator.recovery_fields import RecoveryResourceDetails, RecoverySpec
+from etcd_dr.domain.operator.recovery_requests import assessment_fields, spec_of, stopped_status
 from etcd_dr.domain.operator.requests import RequestKind, RequestPhase, RequestSpec
 from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.losses import NO_LOSS
 from etcd_dr.domain.snapshots.catalog import StoreCatalog
-from etcd_dr.errors import Failure, IdentityMissing, NodeFault
+from etcd_dr.errors import Failure, IdentityMissing, NodeFault, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from fakes.login import FakeLogin, fake_hash
 from fakes.request_api import FakeRequestApi
 from scenarios.recovery_controller import ControllerDriver, spec_patches
@@ -505,6 +506,64 @@ def test_failed_recovery_keeps_the_hold_until_a_new_retry_or_abort(
     driver.assert_phase(final_phase)
     assert recovery.is_recovered() is is_recovered
     assert not recovery.is_locked
+
+
+@pytest.mark.suite("integration")
+@pytest.mark.parametrize(
+    ("command_index", "final_phase"),
+    [pytest.param(0, RequestPhase.COMPLETED, id="resume"), pytest.param(1, RequestPhase.ABORTED, id="abort")],
+)
+def test_suggested_patches_continue_without_a_node_that_has_died(
+    recovery: RecoveryHarness,
+    api: FakeRequestApi,
+    driver: ControllerDriver,
+    command_index: int,
+    final_phase: RequestPhase,
+) -> None:
+    create_request(api)
+    driver.reconcile()
+    recovery.control_plane.node("cp3").drop_connection("place_data")
+    approve_and_reconcile(api, driver)
+    driver.assert_phase(RequestPhase.FAILED, error_code="recovery.step_failed")
+    recovery.switch_off("cp3")
+    patch_spec(api, retry=1)
+    driver.reconcile()
+    driver.assert_phase(RequestPhase.FAILED, error_code="recovery.step_failed")
+    assert "etcd-dr recover" not in driver.details.next_step
+
+    patch_spec(api, **spec_patches(driver.details.next_step)[command_index])
+    driver.reconcile()
+
+    driver.assert_phase(final_phase)
+    assert not recovery.is_locked
+
+
+@pytest.mark.suite("integration")
+def test_suggested_patch_withdraws_the_declaration_of_a_node_that_responds(
+    recovery: RecoveryHarness, api: FakeRequestApi, driver: ControllerDriver
+) -> None:
+    create_request(api)
+    driver.reconcile()
+    recovery.control_plane.node("cp2").drop_connection("place_data")
+    approve_and_reconcile(api, driver)
+    patch_spec(api, retry=1, lost=["cp2"])
+    driver.reconcile()
+    driver.assert_phase(RequestPhase.FAILED, error_code=UsageError.code)
+
+    patch_spec(api, **spec_patches(driver.details.next_step)[0])
+    driver.reconcile()
+
+    driver.assert_phase(RequestPhase.COMPLETED)
+
+
+def test_suggested_resume_withdraws_an_abort_that_was_refused(api: FakeRequestApi) -> None:
+    create_request(api, abort=True)
+    [request] = api.list(RequestKind.RECOVERY).requests
+    failure = Failure("recovery.failed", "refused", hint("Finish it:", ShellCommand("etcd-dr recover resume ID")))
+
+    status = stopped_status(request, RecoveryResourceDetails(observed_spec=spec_of(request)), failure)
+
+    assert spec_patches(status.recovery.next_step)[0] == {"retry": 1, "abort": False}
 
 
 @pytest.mark.suite("integration")

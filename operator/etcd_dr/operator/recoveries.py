@@ -33,6 +33,7 @@ from etcd_dr.domain.operator.recovery_requests import (
     blocked_status,
     details_of,
     find_blocking_entry,
+    newly_lost_nodes,
     next_recovery_action,
     outdated_plan_reason,
     plan_fields,
@@ -449,14 +450,18 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
                 subject=f"recovery {recovery_id}",
             )
         self._details = self._details.replace(**progress_fields(plan, self._entries))
-        state = JournalProgress.of(self._entries).state
+        progress = JournalProgress.of(self._entries)
+        state = progress.state
+        lost = newly_lost_nodes(self.request, progress)
         on_entry = partial(self._publish_progress, plan)
         if not is_user_requested and (entry := find_blocking_entry(self._entries)) is not None:
             error_class = StepFailed if entry.kind is EntryKind.FAILED else HandsNeeded
             raise error_class(f"step {entry.step}: {entry.detail}", subject=f"recovery {recovery_id}")
         if state is RecoveryState.ABORTING or (self._spec.abort and not state.is_terminal):
             read_facts = partial(session.current_facts, plan)
-            return abort_recovery(recovery_id, ports, by=self._owner, read_facts=read_facts, on_entry=on_entry)
+            return abort_recovery(
+                recovery_id, ports, by=self._owner, read_facts=read_facts, assume_lost=lost, on_entry=on_entry
+            )
 
         def facts_now() -> PlanFacts:
             with suppress(Cancelled):
@@ -468,7 +473,9 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
         if journal_plan is None:
             outcome = run_plan(plan, ports, by=self._owner, read_facts=facts_now, on_entry=on_entry)
         else:
-            outcome = resume_recovery(recovery_id, ports, by=self._owner, read_facts=facts_now, on_entry=on_entry)
+            outcome = resume_recovery(
+                recovery_id, ports, by=self._owner, read_facts=facts_now, assume_lost=lost, on_entry=on_entry
+            )
         if not state.is_terminal:
             outcome = release_lost_pods(outcome)
         kubeconfig = os.environ.get("KUBECONFIG")

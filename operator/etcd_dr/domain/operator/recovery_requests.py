@@ -47,7 +47,7 @@ from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.data_loss.histories import describe_histories
 from etcd_dr.domain.recovery.data_loss.losses import loss_label
-from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.execution.journal import EntryKind, JournalEntry, JournalProgress
 from etcd_dr.domain.recovery.execution.status import MonitoredRecovery, MonitoredRecoveryState, RecoveryStatus
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.reporting.report import RecoveryReport, format_actual_loss
@@ -70,7 +70,7 @@ _SPEC_FIELDS = {
     for spec_field, option in SPEC_OPTIONS.items()
     for spelling in option.flag.spellings or (option.flag.name,)
 }
-_RESUME_OR_ABORT_COMMAND = re.compile(r"etcd-dr recover (resume|abort) [\w-]+")
+_RESUME_OR_ABORT_COMMAND = re.compile(r"etcd-dr recover (resume|abort) [\w-]+((?: --assume-lost \S+)*)")
 
 
 class RecoveryRequestAction(Enum):
@@ -348,24 +348,43 @@ def blocked_status(request: RequestResource, details: RecoveryResourceDetails, f
 
 
 def stopped_status(request: RequestResource, details: RecoveryResourceDetails, failure: Failure) -> RequestStatus:
-    retry = _retry_command(request)
-    abort = patch_command(request, {"abort": True})
-    is_aborting = details.observed_spec.abort
+    observed = details.observed_spec
 
     def as_patch(part: str | ShellCommand) -> str | ShellCommand:
         match = _RESUME_OR_ABORT_COMMAND.fullmatch(part.text) if isinstance(part, ShellCommand) else None
         if match is None:
             return part
-        return ShellCommand(abort if match[1] == "abort" and not is_aborting else retry)
+        return _continue_command(request, observed, abort=match[1] == "abort", lost=shlex.split(match[2])[1::2])
 
     next_step = hint(*map(as_patch, hint_parts(failure.next_step)))
-    if retry not in hint_commands(next_step):
-        next_step = hint(next_step, "To continue, run:", ShellCommand(retry))
-        if not is_aborting:
-            next_step = hint(next_step, "To abort the recovery instead, run:", ShellCommand(abort))
+    retry = _continue_command(request, observed, abort=observed.abort)
+    if retry.text not in hint_commands(next_step):
+        next_step = hint(next_step, "To try again, run:" if observed.abort else "To continue, run:", retry)
+        if not observed.abort:
+            abort = _continue_command(request, observed, abort=True)
+            next_step = hint(next_step, "To abort the recovery instead, run:", abort)
     details = details.with_observed_spec(retry=spec_of(request).retry).replace(next_step=next_step)
     status = recovery_status(RequestPhase.FAILED, details, failure=replace(failure, next_step=""))
     return replace(status, claimed_by=request.claimed_by, started_at=request.started_at)
+
+
+def _continue_command(
+    request: RequestResource, observed: RecoverySpec, *, abort: bool, lost: Sequence[str] = ()
+) -> ShellCommand:
+    """Return the patch that resumes or aborts a failed recovery, and declares exactly the nodes in `lost` lost."""
+    spec = spec_of(request)
+    spec_fields: dict[str, object] = {"abort": True} if abort and not observed.abort else {"retry": spec.retry + 1}
+    if observed.abort and not abort:
+        spec_fields["abort"] = False
+    if (declared := (*observed.plan_options.lost, *lost)) != spec.plan_options.lost:
+        spec_fields["lost"] = declared
+    return ShellCommand(patch_command(request, spec_fields))
+
+
+def newly_lost_nodes(request: RequestResource, progress: JournalProgress) -> list[str]:
+    """Return the names that were added to `spec.lost` after planning, and that the journal does not have yet."""
+    known = {*details_of(request).observed_spec.plan_options.lost, *progress.lost_nodes}
+    return [name for name in spec_of(request).plan_options.lost if name not in known]
 
 
 def unsupported_platform_status(cluster: str, *, at: datetime) -> RequestStatus:
