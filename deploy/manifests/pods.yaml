@@ -751,8 +751,8 @@ spec:
                     seconds:
                       type: number
                     state:
-                      description: 'The state of the step: to-do, open, done, failed
-                        or undone.'
+                      description: 'The state of the step: to-do, open, done, failed,
+                        undone or skipped.'
                       type: string
                     title:
                       type: string

@@ -127,6 +127,8 @@ def test_abort_leaves_the_new_cluster_running_if_it_cannot_finish(create_site):
     assert refused.status == NodeUnreachable.exit_status
     assert (responding.status, unknown.status) == (UsageError.exit_status, UsageError.exit_status)
     assert locked.status == RecoveryLocked.exit_status
+    resumes = [line for line in locked.err.splitlines() if "etcd-dr recover resume" in line]
+    assert ["--assume-lost" in line for line in resumes] == [True, False]  # The machine may only be restarting.
     assert site.has_key("m1", "/old")
     result = " ".join(site.follow(locked, "resume").out.split())
     assert "serving requests on 2 members" in result
@@ -149,8 +151,11 @@ def test_restore_completes_an_abort_that_waits_only_for_the_lost_node(create_sit
     assert site.cli("recover", "abort", "--yes").status != 0
     assert site.has_key("m1", "/new")
 
+    refused = site.cli("restore", "--assume-lost", "m3", "--yes")
     site.roll_back("--assume-lost", "m3")
 
+    assert "is now complete" in refused.err
+    assert "is unfinished" not in refused.err
     assert not site.has_key("m1", "/new")
 
 

@@ -435,6 +435,15 @@ def test_another_user_can_read_the_status_and_must_take_over_explicitly(recovery
     assert recovery.is_recovered()
 
 
+def test_abort_of_another_user_is_not_told_to_resume(recovery: RecoveryHarness) -> None:
+    recovery.run_until_node_fails("place_data")
+
+    with pytest.raises(RecoveryLocked) as raised:
+        recovery.abort(ports=recovery.recovery_ports(state="office"), by=BOB)
+
+    assert hint_commands(raised.value.next_step) == [f"{command('abort', recovery)} --force-unlock"]
+
+
 def test_two_users_cannot_recover_a_cluster_concurrently(recovery: RecoveryHarness) -> None:
     """The lock blocks a second plan. After a takeover, the first user cannot resume the original plan."""
     first = recovery.plan

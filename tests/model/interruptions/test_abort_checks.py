@@ -13,8 +13,10 @@ from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.execution.journal import JournalEntry, RecoveryState
 from etcd_dr.domain.recovery.inspection.current_state import CurrentClusterState
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.errors import PlanStale, RecoveryError
+from etcd_dr.errors import PlanStale, RecoveryError, StepFailed
 from etcd_dr.hints import hint_commands
+from etcd_dr.workflows.journal.status import read_recovery
+from etcd_dr.workflows.journal.store import StoreJournal
 from etcd_dr.workflows.recovery.after_abort import observe_after_abort
 from model.interruptions.cases import point_name
 from model.interruptions.play import Killed
@@ -111,6 +113,37 @@ def test_abort_includes_a_node_that_has_returned_since_its_declaration(tmp_path:
     assert (outcome.state, outcome.progress.lost_nodes) == (RecoveryState.ABORTED, ())
     assert len(site.world.responding(site.world.serving[0])) == 3
     assert serving_cluster_ids(site) == [plan.facts.cluster_id]
+
+
+def test_status_shows_no_work_left_on_a_lost_node(tmp_path: Path) -> None:
+    site, plan = interrupted("rollback", "stop-etcd-cp3", tmp_path)
+    switch_off(site, "cp3")
+    with pytest.raises(StepFailed):
+        site.resume(ALICE, plan)
+    site.resume(ALICE, plan, ["cp3"])
+
+    status = read_recovery(plan.recovery_id, StoreJournal(site.archive), archive=site.archive)
+
+    assert {step.state for step in status.steps if step.node == "cp3"} == {"done", "skipped"}
+    assert (status.done_count, status.lost_nodes) == (len(status.steps), ("cp3",))
+
+
+@pytest.mark.parametrize("kind", ["stage-data-cp3", "stop-etcd-cp3", "place-data-cp3", "start-etcd-cp3"])
+def test_printed_resume_needs_no_declaration_after_a_node_has_restarted(tmp_path: Path, kind: str) -> None:
+    site, plan = interrupted("rollback", kind, tmp_path)
+    switch_off(site, "cp3")
+    with pytest.raises(StepFailed) as raised:
+        site.resume(ALICE, plan)
+    machine = site.world.machines["cp3"]
+    machine.is_off = False
+    machine.is_running = not machine.is_disabled
+    site.pass_time(60)
+
+    site.resume(ALICE, plan)
+
+    assert f"etcd-dr recover resume {plan.recovery_id}" in hint_commands(raised.value.next_step)
+    assert len(site.world.responding(site.world.serving[0])) == 3
+    assert serving_cluster_ids(site) == [plan.expected.cluster_id]
 
 
 @pytest.mark.parametrize("is_ready", [True, False])

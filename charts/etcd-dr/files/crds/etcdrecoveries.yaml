@@ -233,7 +233,7 @@ spec:
                     properties:
                       title: {type: string}
                       node: {type: string}
-                      state: {type: string, description: 'The state of the step: to-do, open, done, failed or undone.'}
+                      state: {type: string, description: 'The state of the step: to-do, open, done, failed, undone or skipped.'}
                       seconds: {type: number}
                 report:
                   type: object

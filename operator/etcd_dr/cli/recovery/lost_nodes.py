@@ -55,5 +55,5 @@ def keeping_declarations(lost: Sequence[str]) -> Iterator[None]:
     except RecoveryLocked as error:
         flags = [format_flags({"--assume-lost": name}).strip() for name in lost]
         if flags:
-            HintCompleter(flags_by_command={"recover resume": flags}).complete_error(error)
+            HintCompleter(flags_by_command={"recover resume": flags, "recover abort": flags}).complete_error(error)
         raise

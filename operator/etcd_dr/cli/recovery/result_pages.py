@@ -373,6 +373,8 @@ def _status_rows(status: RecoveryStatus, now: datetime) -> Iterator[tuple[str, s
     yield "state", _state_label(status.state.value)
     yield "plan", status.plan_digest
     yield "created by", status.created_by
+    if status.lost_nodes:
+        yield "declared lost", ", ".join(status.lost_nodes)
     if status.started_at is not None:
         yield "started", format_time_ago(status.started_at, now=now)
     if status.ended_at is not None:

@@ -198,7 +198,7 @@ def acquire_lock(
         if _has_same_holder(previous, requested):
             return AcquiredRecoveryLock(previous, is_atomic)
         if previous.recovery_id != requested.recovery_id or not force_unlock:
-            raise _locked_error(archive, previous, requested)
+            raise _locked_error(archive, previous, requested, is_abort=is_abort)
 
     _append_record(archive, chain, requested)
     current = _read_store_lock(archive)  # The write also succeeds if the chain has been deleted in the meantime.
@@ -209,7 +209,7 @@ def acquire_lock(
             next_step="Try again.",
         )
     if current != requested:
-        raise _locked_error(archive, current, requested)
+        raise _locked_error(archive, current, requested, is_abort=is_abort)
     return AcquiredRecoveryLock(requested, is_atomic, taken_from=previous, is_new=previous is None)
 
 
@@ -244,12 +244,12 @@ def _acquire_in_all_stores(
             # Two recoveries each locked the only store that they could reach. It must be possible to end them.
             skipped.append((result.archive, _locked_error(result.archive, current, requested)))
         else:
-            raise _locked_error(result.archive, current, requested, holds_other_store=holds_any)
+            raise _locked_error(result.archive, current, requested, is_abort=is_abort, holds_other_store=holds_any)
 
     def acquire(store: Archive) -> AcquiredRecoveryLock:
         for recovery_id in finished_ids:
             release_lock(store, recovery_id)
-        return acquire_lock(store, requested, force_unlock=force_unlock)
+        return acquire_lock(store, requested, force_unlock=force_unlock, is_abort=is_abort)
 
     acquired = []
     with ExitStack() as rollback:
@@ -319,13 +319,18 @@ def release_lock(archive: Archive, recovery_id: str) -> bool:
 
 
 def _locked_error(
-    archive: Archive, current: RecoveryLock, requested: RecoveryLock, *, holds_other_store: bool = False
+    archive: Archive,
+    current: RecoveryLock,
+    requested: RecoveryLock,
+    *,
+    is_abort: bool = False,
+    holds_other_store: bool = False,
 ) -> RecoveryLocked:
     since = current.since.strftime("%Y-%m-%d %H:%M:%S UTC")
     if current.recovery_id == requested.recovery_id:
         next_step = hint(
             f"If you are sure that {current.by} is no longer running the recovery, take it over:",
-            ShellCommand(f"etcd-dr recover resume {current.recovery_id} --force-unlock"),
+            ShellCommand(f"etcd-dr recover {'abort' if is_abort else 'resume'} {current.recovery_id} --force-unlock"),
         )
     elif holds_other_store:
         next_step = hint(

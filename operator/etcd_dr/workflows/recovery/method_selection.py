@@ -68,7 +68,7 @@ def inspect_cluster(session: RecoverySession, request: RestoreRequest, dialog: R
         overview = session.assess(request.choice)
     _raise_if_cancelled(session, overview)
     if not request.is_dry_run:  # A dry run reports these problems with its checks.
-        overview = settle_unfinished_recovery(session, overview)
+        overview = settle_unfinished_recovery(session, overview, request.choice)
         if session.node_error is not None and overview.recommended is None and not request.offers_all_methods:
             raise _node_access_error(session, session.node_error)
     dialog.show_assessment(overview)

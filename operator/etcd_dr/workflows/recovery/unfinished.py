@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from etcd_dr.domain.recovery.assessment import UserDeclaration
 from etcd_dr.domain.recovery.execution.journal import JournalProgress, RecoveryState
-from etcd_dr.domain.recovery.execution.lost_nodes import find_silent_members, lost_nodes_hint
+from etcd_dr.domain.recovery.execution.lost_nodes import WAIT_FOR_NODES_HINT, find_silent_members, lost_nodes_hint
 from etcd_dr.domain.recovery.execution.position import RecoveryPosition
 from etcd_dr.domain.recovery.plan import extract_plan_facts
+from etcd_dr.domain.recovery.planning.method_choice import RecoveryChoice
 from etcd_dr.errors import Cancelled, EtcdDrError, RecoveryLocked
+from etcd_dr.hints import hint
 from etcd_dr.workflows.journal.store import require_plan
 from etcd_dr.workflows.recovery.execution.run import abort_recovery, preview_abort
 from etcd_dr.workflows.recovery.planning.overview import RecoveryOverview
 from etcd_dr.workflows.recovery.session import RecoverySession
 
 
-def settle_unfinished_recovery(session: RecoverySession, overview: RecoveryOverview) -> RecoveryOverview:
+def settle_unfinished_recovery(
+    session: RecoverySession, overview: RecoveryOverview, choice: RecoveryChoice
+) -> RecoveryOverview:
     """Return the overview if no recovery is unfinished. Otherwise, raise RecoveryLocked with the commands that lead on.
 
     An abort that only waits for nodes that the user has now declared lost is completed, because that changes no node.
@@ -25,20 +27,23 @@ def settle_unfinished_recovery(session: RecoverySession, overview: RecoveryOverv
     if lock is None:
         return overview
     advice = ""
+    is_completed = False
     try:
         journal = session.journal()
         plan = require_plan(lock.recovery_id, journal)
         position = RecoveryPosition(plan, JournalProgress.of(journal.entries(lock.recovery_id)))
         current = extract_plan_facts(overview.assessment)
         if (silent := find_silent_members(plan, current)) and not position.progress.state.is_terminal:
-            advice = lost_nodes_hint(position, silent, current)
+            if undeclared := [node for node in silent if node not in position.progress.lost_nodes]:
+                advice = hint(lost_nodes_hint(position, undeclared, current), WAIT_FOR_NODES_HINT)
             declared = {m.node for m in overview.assessment.members if m.declaration is UserDeclaration.LOST}
-            if declared.issuperset(silent) and _complete_abort(session, position, silent):
-                return replace(overview, lock=None)
+            is_completed = declared.issuperset(silent) and _complete_abort(session, position, silent)
     except Cancelled:
         raise
     except EtcdDrError:
         pass  # `recover resume` and `recover abort` report the problem.
+    if is_completed:  # The assessment has described that recovery as unfinished.
+        overview, advice = session.assess(choice), ""
     raise_if_locked(overview, advice=advice)
     return overview
 
@@ -48,7 +53,7 @@ def raise_if_locked(overview: RecoveryOverview, *, advice: str = "") -> None:
         raise RecoveryLocked(
             f"recovery {lock.recovery_id}, started by {lock.by}, has not finished",
             subject=overview.assessment.cluster,
-            next_step=advice or lock.resume_or_abort_hint,
+            next_step=hint(advice, lock.resume_or_abort_hint),
         )
 
 

@@ -25,6 +25,7 @@ from etcd_dr.domain.text import singular_or_plural
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, format_flags, hint
 
+WAIT_FOR_NODES_HINT = "Otherwise, wait for the nodes, or restore access to them, before you continue."
 _UNINSPECTED = (MemberVerdict.UNKNOWN, MemberVerdict.SAID_INTACT, MemberVerdict.SAID_LOST)
 _WITH_INTACT_DATA = (MemberVerdict.ANSWERS, MemberVerdict.DOWN)
 _NODE_LISTS = ("nodes", "others", "via")
@@ -132,10 +133,16 @@ def _lost_flags(position: RecoveryPosition, lost: Sequence[str]) -> str:
 
 
 def lost_nodes_hint(position: RecoveryPosition, silent: Sequence[str], current: PlanFacts) -> str:
-    """Return the commands that lead on if the silent nodes never return. The first command is the best choice."""
+    """Return the commands that lead on if the silent nodes never return. The first command is the best choice.
+
+    The caller must add the commands for the case that they return.
+    """
     lost = list(dict.fromkeys([*position.progress.lost_nodes, *silent]))
+    names = ", ".join(silent)
     condition = (
-        f"If {', '.join(silent)} {singular_or_plural(len(silent), 'is', 'are')} permanently lost or switched off"
+        f"{names} {singular_or_plural(len(silent), 'does', 'do')} not respond. Do not declare a machine lost that is "
+        f"only restarting or briefly unreachable. If {names} {singular_or_plural(len(silent), 'is', 'are')} "
+        "permanently lost or will stay switched off"
     )
     abort = abort_command(position, lost)
     if position.progress.state is RecoveryState.ABORTING:
@@ -164,7 +171,8 @@ def with_next_restore(state: CurrentClusterState, plan: Plan, lost: Sequence[str
 def describe_lost_nodes(lost: Sequence[str]) -> str:
     return (
         f"Keep {', '.join(lost)} switched off or disconnected. The data there can belong to another cluster than the "
-        "data on the other nodes. If a machine returns, keep its clients away from it, and run `etcd-dr restore`."
+        "data on the other nodes. If a machine returns, keep its clients away from it, and run `etcd-dr restore`. "
+        "Then check it with `etcd-dr doctor`, which finds the services that this recovery has left stopped."
     )
 
 

@@ -22,6 +22,7 @@ from etcd_dr.domain.recovery.execution.journal import (
     RecoveryLock,
     RecoveryState,
 )
+from etcd_dr.domain.recovery.execution.lost_nodes import without_nodes
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.hints import ShellCommand, hint
@@ -32,7 +33,10 @@ _RUN_START_KINDS = (EntryKind.BEGUN, EntryKind.RESUMED, EntryKind.ABORTING)
 
 @dataclass(frozen=True, slots=True)
 class StepStatus:
-    """The progress of one plan step. The state `open` means started but not finished."""
+    """The progress of one plan step.
+
+    The state `open` means started but not finished. A step is `skipped` if it was left to do on a lost node.
+    """
 
     id: str
     title: str
@@ -65,10 +69,12 @@ class RecoveryStatus:
     lock: RecoveryLock | None
     commands: tuple[str, ...]
     ended_at: datetime | None = None
+    lost_nodes: tuple[str, ...] = ()
 
     @property
     def done_count(self) -> int:
-        return sum(step.state == "done" for step in self.steps)
+        """The number of steps that are not left to do."""
+        return sum(step.state in ("done", "skipped") for step in self.steps)
 
     @classmethod
     def of(
@@ -90,14 +96,21 @@ class RecoveryStatus:
             lock=lock,
             commands=_next_commands(plan.recovery_id, progress.state),
             ended_at=progress.finished_at,
+            lost_nodes=progress.lost_nodes,
         )
 
 
 def _step_statuses(plan: Plan, entries: Sequence[JournalEntry], progress: JournalProgress) -> tuple[StepStatus, ...]:
     last_entries = {entry.step: entry for entry in entries if entry.step}
+    lost = progress.lost_nodes
+    remaining_ids = {step.id for step in without_nodes(plan, progress, lost).steps if step.node not in lost}
     statuses = []
     for step in plan.steps:
         entry = last_entries.get(step.id)
+        was_undone = entry is not None and entry.kind is EntryKind.UNDONE
+        if step.id not in remaining_ids and step.id not in progress.done and not was_undone:
+            statuses.append(StepStatus(step.id, step.title, step.node, "skipped", detail="the node was declared lost"))
+            continue
         instruction = step.instruction if isinstance(step, ManualStep) else ""
         if entry is None:
             statuses.append(StepStatus(step.id, step.title, step.node, "to-do", instruction=instruction))

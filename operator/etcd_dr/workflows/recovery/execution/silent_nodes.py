@@ -9,6 +9,7 @@ from etcd_dr.concurrency import run_all
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.execution.lost_nodes import (
+    WAIT_FOR_NODES_HINT,
     abort_command,
     find_resume_obstacle,
     find_silent_members,
@@ -95,7 +96,7 @@ def advise_on_silent_nodes(execution: RecoveryExecution, read_facts: ReadPlanFac
         current = read_facts()
         silent = find_silent_nodes(execution.plan, execution.ports, current)
         if undeclared := [node for node in silent if node not in position.progress.lost_nodes]:
-            return hint(lost_nodes_hint(position, undeclared, current), "Otherwise, fix the cause first.")
+            return hint(lost_nodes_hint(position, undeclared, current), WAIT_FOR_NODES_HINT)
     return ""
 
 
