@@ -499,7 +499,7 @@ KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
         "recoveries": "all recoveries of the cluster; if you specify an ID, the output is that single recovery",
         "recoveries.undo": "like `undo` of `restore`",
         "recoveries.lock": "the holder of the cluster's lock, for this or another recovery",
-        "recoveries.steps.standing": "done, open (started but not finished), failed, undone or to-do",
+        "recoveries.steps.standing": "done, open (started but not finished), failed, undone, to-do or skipped (on a lost node)",
     },
     "recover kit create": {
         "needed": "files that the configuration refers to and that are not included in the kit",

@@ -316,7 +316,7 @@ class FencingNode(Protocol):
         """Stop the components that write to etcd, and keep them stopped across reboots.
 
         Dependent components, such as kube-scheduler and kube-controller-manager, are stopped too. If they kept running,
-        they would back off and later resume with stale caches.
+        they would back off and later resume with stale caches. Fences that an ended recovery has left are taken over.
 
         Returns the names of the components that were running or were configured to run, including failed systemd units
         and static pods that have a manifest. Repeated calls return the same names.

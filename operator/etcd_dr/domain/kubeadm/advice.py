@@ -8,7 +8,7 @@ from typing import ClassVar
 
 from etcd_dr.domain.kubeadm.certificates import CERTIFICATES_DIRECTORY, KUBELET_KUBECONFIG, RENEW_KUBELET_HINT
 from etcd_dr.domain.members.observation import CertificateRole
-from etcd_dr.domain.nodes.advice import RENEWAL_HINTS, PlatformAdvice, new_node_command
+from etcd_dr.domain.nodes.advice import RENEWAL_HINTS, PlatformAdvice
 from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
 from etcd_dr.hints import ShellCommand, hint
 
@@ -161,9 +161,6 @@ class StaticPodAdvice(KubeadmControlPlaneAdvice):
                 "client certificate is a copy, copy it again.",
             )
         return super().renew_certificate_hint(role)
-
-    def add_member_hint(self) -> str:
-        return hint("To add a blank machine to the control plane, run:", new_node_command())
 
     def rejoin_hint(self) -> str:
         return hint(

@@ -128,6 +128,8 @@ class PlatformAdvice:
         return self.etcdctl_on_any_member(f"member remove {member_id}")
 
     def add_member_hint(self) -> str:
+        if self.accepts_new_nodes:
+            return hint("To add a blank machine to the control plane, run:", new_node_command())
         return hint(
             "Add the new member as a learner:", ShellCommand("etcdctl member add NAME --learner --peer-urls=URL")
         )
