@@ -92,7 +92,8 @@ def test_dry_run_and_drill_lead_to_a_plain_yes_in_the_operators_pod(site: Site) 
     warnings = site.warnings_without_node_access()
     assert warnings.keys() == {"nodes.not_checked", "key.never_tried", "drill.never"}
 
-    site.follow(warnings["nodes.not_checked"])
+    assert "then test it with `etcd-dr restore --dry-run`" in warnings["nodes.not_checked"]
+    site.run("restore", "--dry-run", "--identity", site.key)
     assert site.warnings_without_node_access().keys() == {"drill.never"}
 
     site.follow(warnings["drill.never"])

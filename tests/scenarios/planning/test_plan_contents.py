@@ -150,7 +150,7 @@ def test_only_a_restore_of_kubernetes_rolls_back_the_helm_release(survivor, meth
     advice = " ".join(general_advice(plan, safety_snapshot={}, has_old_data=True, stores_kubernetes=stores_kubernetes))
 
     assert ("Helm release" in advice) is is_mentioned
-    assert f".etcd-dr-{plan.recovery_id}" in advice
+    assert "etcd-dr recover clean" in advice
 
 
 def test_suggests_restarting_only_the_api_servers_that_the_plan_does_not_restart(planning: PlanningHarness) -> None:

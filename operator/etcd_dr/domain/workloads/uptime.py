@@ -33,7 +33,7 @@ class RecentStart(NamedTuple):
     description: str
 
 
-class _Run(NamedTuple):
+class _ContainerRun(NamedTuple):
     pod_uid: str
     container: str
     restart_count: int
@@ -44,7 +44,7 @@ class _Run(NamedTuple):
 class ContainerUptimes:
     """Remembers when each recent run of a container was first seen, by our monotonic clock."""
 
-    _first_seen_at: dict[_Run, float] = field(default_factory=dict)
+    _first_seen_at: dict[_ContainerRun, float] = field(default_factory=dict)
 
     def find_recent_start(self, pod: StoredObject, *, node_time: datetime | None, now: float) -> RecentStart | None:
         """Return why the pod does not count yet, if a running container is not known to have the minimum uptime.
@@ -57,13 +57,13 @@ class ContainerUptimes:
                 continue
             if node_time is not None and (node_time - started_at).total_seconds() >= MIN_UPTIME_SECONDS:
                 continue
-            run = _Run(pod.uid, status.text(NAME), status.number(_RESTART_COUNT), started_at)
+            run = _ContainerRun(pod.uid, status.text(NAME), status.number(_RESTART_COUNT), started_at)
             if now - self._first_seen_at.setdefault(run, now) < MAX_UPTIME_WAIT_SECONDS:
                 starts.append(RecentStart(run.restart_count > 0, _describe(pod, run, status)))
         return max(starts, default=None)
 
 
-def _describe(pod: StoredObject, run: _Run, status: ObjectBody) -> str:
+def _describe(pod: StoredObject, run: _ContainerRun, status: ObjectBody) -> str:
     if not run.restart_count:
         return f"pod {pod.name} has just started, and counts after {MIN_UPTIME_SECONDS:.0f} s"
     cause = f"restart {run.restart_count}"

@@ -328,9 +328,10 @@ def _locked_error(
 ) -> RecoveryLocked:
     since = current.since.strftime("%Y-%m-%d %H:%M:%S UTC")
     if current.recovery_id == requested.recovery_id:
+        command = "etcd-dr recover abort" if is_abort else "etcd-dr recover resume"
         next_step = hint(
             f"If you are sure that {current.by} is no longer running the recovery, take it over:",
-            ShellCommand(f"etcd-dr recover {'abort' if is_abort else 'resume'} {current.recovery_id} --force-unlock"),
+            ShellCommand(f"{command} {current.recovery_id} --force-unlock"),
         )
     elif holds_other_store:
         next_step = hint(

@@ -424,7 +424,8 @@ def _failure_without_nodes(facts: ReadinessFacts) -> FailedDryRun | None:
 
 def _node_check_hint(facts: ReadinessFacts) -> str:
     if facts.settings.has_only_endpoints and facts.settings.has_loopback_endpoints:
-        return _CONFIGURE_NODES_HINT  # The dry run would have no address at which to look for a node.
+        # The dry run would have no address at which to look for a node.
+        return hint(_CONFIGURE_NODES_HINT, _signing_advice(facts))
     return hint(
         "Check access from the machine that you would restore from:",
         ShellCommand("etcd-dr restore --dry-run"),
