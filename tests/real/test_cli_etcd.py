@@ -243,12 +243,12 @@ class TestTwoMembersDown:
         assert saved.status == 0
 
     @pytest.mark.usefixtures("saved")
-    def test_status_reports_one_cause_and_suggests_a_restore(self, cli: CommandLine) -> None:
+    def test_status_reports_one_cause_and_suggests_a_command_that_needs_no_nodes(self, cli: CommandLine) -> None:
         status = poll_status(cli, "CRITICAL default: etcd has no quorum,")
 
         assert status.status == 2
         assert status.out.count("  code: ") == 1
-        assert "etcd-dr restore" in status.out
+        assert "etcd-dr recover assess" in status.out
 
 
 def test_save_adds_nothing_to_the_store_if_all_members_are_down(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
