@@ -228,3 +228,23 @@ def test_unreadable_store_does_not_stop_a_rollback_that_loses_nothing(
     situation = in_catalog(stores=(StoreCatalog("main", "", failure=DENIED),))(observe_situation(planning))
 
     assert restore_of(situation, allow_data_loss=True).is_ready is is_ready
+
+
+@pytest.mark.parametrize(("seconds_to_finish", "uncommitted"), [(2, 0), (600, 1)])
+def test_assessment_waits_briefly_for_a_snapshot_that_is_being_saved(
+    planning: PlanningHarness, seconds_to_finish: int, uncommitted: int
+) -> None:
+    snapshot_id = planning.save_snapshot(hours_ago=0)
+    [key] = [key for key in planning.store.keys if key.endswith(f"{snapshot_id}/manifest.json")]
+    manifest = planning.store.body(key)
+    planning.store.lose(key)
+    started_at = planning.clock.monotonic()
+
+    def pause(seconds: float) -> None:
+        planning.clock.advance(seconds)
+        if planning.clock.monotonic() - started_at >= seconds_to_finish:
+            planning.store.add_object(key, manifest)
+
+    planning.pause = pause
+
+    assert len(planning.observe().gathered.catalog.value.uncommitted) == uncommitted

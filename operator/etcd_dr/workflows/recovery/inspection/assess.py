@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent import futures
 from dataclasses import dataclass, field, replace
+from datetime import timedelta
 from functools import partial
 from typing import TypeVar
 
@@ -72,6 +73,7 @@ ReplayMembers = Callable[[AssessmentInput, Assessment], AssessmentInput]
 _GRACE_SECONDS = 1.0
 _POLL_INTERVAL_SECONDS = 0.5
 _ELECTION_WAIT_SECONDS = 10.0
+_MANIFEST_WAIT_SECONDS = 15.0
 """How long to wait for a leader election to finish.
 
 An election lasts for one or two election timeouts, and etcd's default election timeout is one second.
@@ -137,7 +139,7 @@ class AssessPorts:
     """The data sources for a cluster assessment. A source is None if it is not configured.
 
     `observer` and `connector` must use the same endpoints. If `pause` is None, the assessment does not wait for a
-    leader election to finish. If `compare_members` and `replay_members` are None, the default `evidence_reader` does
+    leader election or a snapshot to finish. If `compare_members` and `replay_members` are None, the default `evidence_reader` does
     not copy the members' files.
     """
 
@@ -236,7 +238,7 @@ def assess_cluster(
         observation = _observe(ports, absent, peers)
     marker = wait_for_marker()
     in_progress = wait_for_lock()
-    catalog = wait_for_catalog()
+    catalog = _await_manifests(ports, wait_for_catalog())
     log = wait_for_log()
     machines = observed_members(inspected_nodes, observation)
     foreign_catalogs = _read_foreign_catalogs(archive, machines)
@@ -284,6 +286,25 @@ def assess_cluster(
     gathered = reader.assign_addresses(gathered, moves or {})
     gathered, assessment = reader.assess_with_member_data(ports, gathered)
     return AssessmentResult(assessment, gathered, past_recoveries)
+
+
+def _await_manifests(ports: AssessPorts, catalog: ProbeResult[Catalog]) -> ProbeResult[Catalog]:
+    """Wait briefly for a snapshot whose data has just been uploaded, so that it does not count as unusable data."""
+    if ports.pause is None or ports.archive is None:
+        return catalog
+    clock = ports.context.clock
+    expires_at = clock.monotonic() + _MANIFEST_WAIT_SECONDS
+    grace = timedelta(seconds=_MANIFEST_WAIT_SECONDS)
+    while catalog.value is not None and clock.monotonic() < expires_at:
+        uploaded = (entry for entry in catalog.value.uncommitted if entry.has_data)
+        if all(entry.is_stale(now=clock.now(), grace=grace) for entry in uploaded):
+            break
+        ports.pause(_POLL_INTERVAL_SECONDS)
+        try:
+            catalog = ProbeResult(read_catalog(ports.archive))
+        except StoreError:
+            break
+    return catalog
 
 
 def _find_unlisted_peers(
