@@ -239,7 +239,13 @@ def _check_return(play: LossPlay) -> Iterator[Violation]:
 
 
 def _check_rejoin(play: LossPlay) -> Iterator[Violation]:
-    """The manual tells the user to run `restore` for each machine that has returned."""
+    """The manual tells the user to run `restore` for each machine that has returned.
+
+    On Talos, a restore keeps the cluster ID and a replacement wipes the node. If the machine has data from before the
+    restore, etcd-dr therefore shows both clusters and recommends nothing.
+    """
+    if play.loss.platform == "talos" and play.site.must_choose_between_clusters(User("alice")):
+        return
     world = play.site.world
     [log] = world.serving
     for _ in play.machines:

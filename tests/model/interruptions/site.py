@@ -121,6 +121,14 @@ class Site(FakeEnvironment, ABC):
         method = recommended_candidate(candidates) or choice
         return self.plan(user, NO_CHOICE.with_required_flags(method).options)
 
+    def must_choose_between_clusters(self, user: User) -> bool:
+        """Return whether `restore` sees separate clusters, recommends no method, and offers to replace no member."""
+        result = self._assess(user, {})
+        candidates = propose_recovery(result, options=PlanOptions())
+        is_split = any(member.separate_cluster is not None for member in result.assessment.members)
+        can_replace = any(c.is_possible and c.method is RecoveryMethod.REPLACE for c in candidates)
+        return is_split and not can_replace and recommended_candidate(candidates) is None
+
     def current_state(self, user: User) -> CurrentClusterState:
         return CurrentClusterState.of(self._assess(user, {}).assessment)
 
