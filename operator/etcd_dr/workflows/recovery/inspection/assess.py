@@ -293,10 +293,10 @@ def _await_manifests(ports: AssessPorts, catalog: ProbeResult[Catalog]) -> Probe
     if ports.pause is None or ports.archive is None:
         return catalog
     clock = ports.context.clock
-    expires_at = clock.monotonic() + _MANIFEST_WAIT_SECONDS
     grace = timedelta(seconds=_MANIFEST_WAIT_SECONDS)
-    while catalog.value is not None and clock.monotonic() < expires_at:
-        uploaded = (entry for entry in catalog.value.uncommitted if entry.has_data)
+    for _ in range(int(_MANIFEST_WAIT_SECONDS / _POLL_INTERVAL_SECONDS)):  # The store's clock may be ahead.
+        uncommitted = catalog.value.uncommitted if catalog.value is not None else ()
+        uploaded = (entry for entry in uncommitted if entry.has_data)
         if all(entry.is_stale(now=clock.now(), grace=grace) for entry in uploaded):
             break
         ports.pause(_POLL_INTERVAL_SECONDS)
