@@ -88,7 +88,7 @@ class InstalledRelease:
         return {**options, **specified}
 
     def complete_target(self, target: Target, *, signers: list[str]) -> Target:
-        """Add what is not part of a configuration. `signers` are the user's, which replace those of the release."""
+        """Add the settings that a configuration cannot contain. The user's `signers` replace the release's signers."""
         settings = self.settings
         target = target.replace(idle_deployment="" if settings.has_ready_pod else settings.release)
         trust = settings.config.trust

@@ -30,12 +30,12 @@ def list_lost_machines(plan: Plan, lost_nodes: Collection[str] = ()) -> list[Mac
 
 
 def machines_to_confirm(plan: Plan, lost_nodes: Collection[str] = (), current: PlanFacts | None = None) -> list[str]:
-    """Return the names of the lost machines about which the user is asked.
+    """Return the names of the lost machines that the user must confirm as powered off.
 
     A member without a node is omitted. Users also declare such a member lost because it serves another cluster.
 
-    A machine that still responds is omitted too. Its kubelet can be silent only because its API server is down. `current`
-    replaces the plan's facts for a declaration that is made later.
+    A machine that still responds is omitted too. Its kubelet may have stopped reporting because its API server is down.
+    `current` replaces the plan's facts for a declaration that is made later.
     """
     with_node = {member.name for member in plan.facts.members if member.node}
     responding = {member.node for member in (current or plan.facts).members if member.responds_without_access}
